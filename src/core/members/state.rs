@@ -110,6 +110,11 @@ impl ClusterState {
     }
 
     /// Whether a node is waiting to enter the view. A member on probation isn't: it may stay on standby for minutes.
+    pub fn is_newcomer(&self, node: Incarnation) -> bool {
+        self.is_joining(node) && !self.view.contains(node)
+    }
+
+    /// Whether any node is waiting to enter the view.
     pub fn has_newcomer(&self) -> bool {
         self.joining.iter().any(|member| !self.view.contains(member.id.incarnation))
     }

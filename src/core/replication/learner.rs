@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::message::Message;
+use crate::mutant::{Rule, is_disabled};
 use crate::node::{Context, Node};
 use crate::registrations::Registrations;
 use crate::replicated::Replicated;
@@ -22,14 +23,42 @@ pub(crate) struct Learner {
     /// The live nodes while the view is empty, and since when they have been unchanged.
     bootstrap: Option<(Vec<Incarnation>, Millis)>,
     caught_up_with: BTreeSet<Incarnation>,
-    /// The nodes that were leaving when this one bootstrapped, until one of them has responded to a claim. They may have
-    /// the only replicas of the cluster's registered data.
-    last_members: Vec<NodeId>,
+    /// The members that this node found when it joined, until one of them has responded to a claim. They may have the
+    /// only replicas of the cluster's registered data.
+    earlier_members: Vec<NodeId>,
+    /// The nodes that have joined together with this one. They may know as little as it does.
+    fellow_learners: BTreeSet<Incarnation>,
     /// Whether this node was told that it may join.
     is_reported: bool,
 }
 
 impl Learner {
+    /// Records the members that this node sees while it joins. A partition may hide them before they have sent a replica
+    /// set, and the learners on this side then bootstrap.
+    pub(crate) fn record_members(&mut self, me: Incarnation, cluster: &ClusterState) {
+        // With an agreed membership, such a side has no majority. And a wait for a node that died before the first
+        // agreement would need an operator.
+        let is_relevant = cluster.memberships.is_none() && !is_disabled(Rule::RememberMembers);
+        if !is_relevant || !cluster.is_newcomer(me) {
+            return;
+        }
+
+        let learners = cluster.live.iter().filter(|node| cluster.is_newcomer(**node));
+        self.fellow_learners.extend(learners);
+
+        for member in cluster.view.members() {
+            if !self.fellow_learners.contains(&member.id.incarnation) {
+                self.add_earlier_member(&member.id);
+            }
+        }
+    }
+
+    fn add_earlier_member(&mut self, member: &NodeId) {
+        if !self.earlier_members.contains(member) {
+            self.earlier_members.push(member.clone());
+        }
+    }
+
     /// Records that this node has all the snapshots that it needs from an owner.
     pub(crate) fn record_caught_up(&mut self, owner: Incarnation) {
         self.caught_up_with.insert(owner);
@@ -42,8 +71,9 @@ impl Learner {
             self.caught_up_with.clear();
         }
 
-        let is_new = cluster.is_joining(me) && !cluster.view.contains(me);
-        let may_join = is_new && !cluster.view.is_empty() && !self.is_catching_up(me, cluster);
+        let may_join = cluster.is_newcomer(me)
+            && !cluster.view.is_empty()
+            && !self.is_catching_up(me, cluster);
         may_join && !std::mem::replace(&mut self.is_reported, true)
     }
 
@@ -81,21 +111,21 @@ impl Learner {
             .names
             .iter()
             .filter(|(node, _)| cluster.is_live(**node) && !cluster.is_joining(**node));
-        self.last_members = leaving
-            .map(|(&incarnation, name)| NodeId { name: name.clone(), incarnation })
-            .collect();
+        for (&incarnation, name) in leaving {
+            self.add_earlier_member(&NodeId { name: name.clone(), incarnation });
+        }
         self.is_reported = true;
         true
     }
 
-    /// The nodes that this one has succeeded, and that no claim has heard from yet.
-    pub(crate) fn last_members(&self) -> &[NodeId] {
-        &self.last_members
+    /// The members that this node found when it joined, if no claim has heard from any of them yet.
+    pub(crate) fn earlier_members(&self) -> &[NodeId] {
+        &self.earlier_members
     }
 
     /// Stops waiting for those nodes.
-    pub(crate) fn forget_last_members(&mut self) {
-        self.last_members.clear();
+    pub(crate) fn forget_earlier_members(&mut self) {
+        self.earlier_members.clear();
     }
 }
 

@@ -61,6 +61,8 @@ orbweb_primitives::rules! {
     TakeOverFirst = "take-over-first",
     /// A slot whose replica set no responder knows isn't new if all its replicas may be missing or have restarted.
     RestartedMissSets = "restarted-miss-sets",
+    /// A new node takes no slot for new until it has heard from one of the members that it found when it joined.
+    RememberMembers = "remember-members",
     /// An owner relies on a replica set only once a majority has registered it.
     RegisterFirst = "register-first",
     /// A change of registered data is committed only when all registered replicas have stored it.

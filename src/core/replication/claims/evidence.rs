@@ -44,8 +44,8 @@ pub(crate) struct Evidence {
 pub(crate) struct Situation {
     /// Whether an operator has accepted any loss.
     pub(crate) is_forced: bool,
-    /// Whether a slot without a known set may be new. It can't be if this node has succeeded a cluster, and has heard
-    /// from none of its members.
+    /// Whether a slot without a known set may be new. It can't be if this node found members when it joined, and has
+    /// heard from none of them.
     pub(crate) may_be_new: bool,
     /// How long this claim has waited. An earlier owner may have waited longer for a slot.
     pub(crate) waited_ms: u64,

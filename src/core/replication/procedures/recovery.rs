@@ -36,27 +36,27 @@ impl<A: Application> Replication<A> {
         claim.update_evidence(&node.cluster, now);
         let Some(won_at) = claim.won_at() else { return };
 
-        // A successor that has heard from none of the last members would take their cluster for a new, empty one.
+        // A new node that has heard from none of the earlier members would take their cluster for a new, empty one.
         if self
             .learner
-            .last_members()
+            .earlier_members()
             .iter()
             .any(|member| claim.evidence().has_responded(member, &node.cluster))
         {
-            self.learner.forget_last_members();
+            self.learner.forget_earlier_members();
         }
 
         let waits_since = node.has_half_since.map(|since| since.max(won_at));
         let situation = Situation {
             is_forced: force || is_disabled(Rule::WaitForLatestData),
-            may_be_new: self.learner.last_members().is_empty(),
+            may_be_new: self.learner.earlier_members().is_empty(),
             waited_ms: waits_since.map_or(0, |since| now.since(since)),
             senders: claim.senders(now),
             misses_node: !node.cluster.absent.is_empty()
                 || node.departures.has_lost_any(&node.cluster),
         };
         if situation.is_forced || node.may_abandon_replicas(situation.waited_ms) {
-            self.learner.forget_last_members();
+            self.learner.forget_earlier_members();
         }
 
         claim.decide(|slot, evidence| {
@@ -121,7 +121,7 @@ impl<A: Application> Replication<A> {
 
         if has_unknown_replicas {
             nodes.extend(cluster.absent.iter().map(String::as_str));
-            nodes.extend(self.learner.last_members().iter().map(|member| member.name.as_str()));
+            nodes.extend(self.learner.earlier_members().iter().map(|member| member.name.as_str()));
         }
         MissingData {
             waiting,

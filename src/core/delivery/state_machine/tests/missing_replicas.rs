@@ -92,6 +92,72 @@ fn restarted_nodes_that_got_only_some_replica_sets_take_no_other_slot_for_new() 
     assert_eq!(lock_holder(mesh.request(rest[0], read())), Some("a".into()));
 }
 
+/// With `partition = "serve"`: two nodes restart. They see the others as members, but get no frame from them.
+/// Returns the members, and the joining nodes.
+fn cut_off_while_joining() -> (Mesh, [Incarnation; 3], [Incarnation; 2]) {
+    let (mut mesh, [owner, follower, third, rest @ ..]) = five_nodes_without_values();
+    mesh.stable_membership = None;
+    heal(&mut mesh);
+    assert_eq!(is_granted(mesh.request(owner, lock("a"))), Ok(true));
+    mesh.run(1_000);
+
+    let (members, learners) = ([owner, follower, third], rest.map(|node| restart(&mut mesh, node)));
+    mesh.partitioned = members.into();
+    mesh.set_view(&members);
+    mesh.set_view_on(&learners, &members, &learners);
+    (mesh, members, learners)
+}
+
+#[test]
+fn nodes_that_are_cut_off_while_they_join_take_no_slot_for_new() {
+    let (mut mesh, members, learners @ [first, second]) = cut_off_while_joining();
+
+    // The first one bootstraps before the second one has lost the members.
+    mesh.set_view_on(&[first], &[], &learners);
+    mesh.run(1_000);
+    assert!(mesh.caught_up.contains(&first));
+    mesh.set_view_on(&[second], &[members[0], first], &[second]);
+    mesh.set_view_on(&learners, &[first], &[second]);
+    mesh.run(1_000);
+
+    run_without(&mut mesh, &members, 20_000);
+    let waiting = learners.map(|node| {
+        assert_eq!(is_granted(mesh.request(node, lock("b"))), Err(ErrorCode::NoReplica));
+        mesh.machines[&node].status().missing_values
+    });
+    let owner = waiting.iter().find(|it| it.waiting > 0).expect("a node that reports its wait");
+    assert_eq!(owner.nodes.len(), members.len());
+
+    heal(&mut mesh);
+    assert_eq!(lock_holder(mesh.request(first, read())), Some("a".into()));
+    for node in learners {
+        assert_eq!(mesh.machines[&node].status().missing_values, MissingValues::default());
+    }
+}
+
+#[test]
+fn the_wait_for_members_that_vanished_during_a_join_ends() {
+    let (mut mesh, members, [first, _]) = cut_off_while_joining();
+    resume_without(&mut mesh, &members);
+    assert_eq!(is_granted(mesh.request(first, lock("b"))), Ok(true));
+}
+
+/// With `partition = "serve"`.
+#[test]
+fn a_new_node_does_not_wait_for_one_member_that_dies_while_it_joins() {
+    let (mut mesh, [owner, dead, rest @ ..]) = five_nodes_without_values();
+    mesh.stable_membership = None;
+    let owner = restart(&mut mesh, owner);
+
+    // It discovers the members one by one.
+    mesh.set_view_on(&[owner], &[dead], &[owner]);
+    mesh.machines.remove(&dead);
+    mesh.set_view_on(&[owner], &rest, &[owner]);
+
+    run_without(&mut mesh, &[dead], 6_000);
+    assert_eq!(is_granted(mesh.request(owner, lock("a"))), Ok(true));
+}
+
 /// With `partition = "serve"`. Owners need some time to register their first sets.
 #[test]
 fn no_slot_waits_for_one_node_that_dies_just_after_the_first_write() {
