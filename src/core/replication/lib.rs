@@ -63,7 +63,7 @@
 //! 1. An owner relies on a set only once a majority has registered it, and each of these nodes has promised the owner's
 //!    epoch (`procedures/registration.rs`). So a claimant that hears from a majority learns of the latest set, and no
 //!    former owner can register a later one.
-//! 2. Each node of a set has every commit, because the owner picks only full replicas (`slot/replica_set/choice.rs`), and
+//! 2. Each node of a set has every commit, because the owner picks only full replicas (`slot/set_choice.rs`), and
 //!    then waits for all of them.
 //! 3. So the promise of one such node is enough. It hands the claimant every commit, and it keeps the former owner from
 //!    making another. The claimant serves nothing before that (`claims/evidence.rs`).

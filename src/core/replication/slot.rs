@@ -6,6 +6,8 @@ mod lease;
 mod owner;
 mod replica;
 mod replica_set;
+mod set_choice;
+mod set_phase;
 
 use crate::disk::AppliedRange;
 use crate::log::Log;
@@ -19,8 +21,10 @@ use orbweb_primitives::ids::{Epoch, Incarnation, Slot};
 use orbweb_primitives::time::Millis;
 pub use owner::{OwnedSlot, OwnerState};
 pub use replica::Replica;
-pub(crate) use replica_set::{Choice, Resumption};
-pub use replica_set::{Completeness, Recovery, SetPhase};
+pub use replica_set::Recovery;
+pub(crate) use replica_set::Resumption;
+pub(crate) use set_choice::Choice;
+pub use set_phase::{Completeness, SetPhase};
 
 /// Everything that a node stores and knows about one slot.
 #[derive(Debug)]

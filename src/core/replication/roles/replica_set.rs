@@ -139,7 +139,13 @@ impl<A: Application> OwnedSlot<'_, A> {
             Recovery::Partial => node.registry.choose_unregistered(self.id, self.epoch, replicas),
             _ => {
                 let missing = node.abandoned.get(&self.id).cloned().unwrap_or_default();
-                node.registry.choose(self.id, self.epoch, replicas, missing, self.owner.set.loss())
+                node.registry.choose(
+                    self.id,
+                    self.epoch,
+                    replicas,
+                    missing,
+                    self.owner.set.loss().cloned(),
+                )
             }
         };
 

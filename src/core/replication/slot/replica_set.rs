@@ -8,33 +8,14 @@
 //!    a commit that the next owner lacks, even after a restart. So the two are merged, and the write isn't discarded.
 //!
 //! If a replica fails, writes wait until another follower has a snapshot and a new set is registered.
-mod choice;
-
 use std::sync::Arc;
 
-use super::owner::OwnerState;
-use crate::log::{FollowerProgress, Log};
+use crate::log::FollowerProgress;
 use crate::mutant::{Rule, is_disabled};
-use crate::node::Node;
 use crate::registry::Loss;
-use crate::replicated::Replicated;
-pub(crate) use choice::Choice;
 use orbweb_primitives::frames::ReplicaSet;
-use orbweb_primitives::ids::{Incarnation, Slot};
+use orbweb_primitives::ids::Incarnation;
 use orbweb_primitives::time::Millis;
-
-/// How an owner responds to requests for registered data.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SetPhase {
-    /// Missing nodes may have later data, so requests wait or are refused.
-    Recovering,
-    /// No slot has had registered data yet, so none has a replica set. The first request changes that.
-    Unused,
-    /// Requests wait until a set is registered, and its replicas have the data.
-    Registering,
-    /// Requests are served.
-    Serving,
-}
 
 /// Where an owner has got its registered data from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -51,17 +32,6 @@ pub enum Recovery {
         /// Until this time, the owner of that set may serve reads.
         leased_until: Millis,
     },
-}
-
-/// Which of the committed changes whose loss is tracked an owner has.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Completeness {
-    /// It lacks none that hasn't expired.
-    All,
-    /// Missing nodes may have others, and may still return.
-    Unknown,
-    /// Those of this many last milliseconds.
-    YoungerThan(u64),
 }
 
 /// How a slot resumes once its claim stops waiting for the replicas of the last set.
@@ -109,8 +79,24 @@ pub(crate) struct ReplicaSetState {
 }
 
 impl ReplicaSetState {
+    pub(super) fn recovery(&self) -> Recovery {
+        self.recovery
+    }
+
     pub(crate) fn chosen(&self) -> Option<&ReplicaSet> {
         self.chosen.as_deref()
+    }
+
+    pub(super) fn chosen_at_index(&self) -> u64 {
+        self.chosen_at_index
+    }
+
+    pub(super) fn tracked_index(&self) -> u64 {
+        self.tracked_index
+    }
+
+    pub(super) fn is_confirmed(&self) -> bool {
+        matches!(self.confirmation, Confirmation::Done | Confirmation::Exempt)
     }
 
     pub(crate) fn takeover_index(&self) -> u64 {
@@ -141,6 +127,13 @@ impl ReplicaSetState {
 
         // A set that has served only a part of the data isn't registered.
         self.chosen = None;
+    }
+
+    /// Records that the application serves a part of the data while the slot keeps waiting.
+    pub(super) fn resume_partially(&mut self) {
+        debug_assert_eq!(self.recovery, Recovery::Missing);
+        self.recovery = Recovery::Partial;
+        self.is_unclean = true;
     }
 
     /// Records that this owner creates the data. No earlier set can have committed anything, so none is confirmed.
@@ -176,6 +169,18 @@ impl ReplicaSetState {
         is_due
     }
 
+    /// Makes a confirmed set need another confirmation.
+    pub(super) fn reset_confirmation(&mut self) {
+        if self.confirmation == Confirmation::Done {
+            self.confirmation = Confirmation::Needed;
+        }
+    }
+
+    /// Records that the loss of the change with this index is tracked.
+    pub(super) fn track(&mut self, index: u64) {
+        self.tracked_index = index;
+    }
+
     /// Records that the log is committed up to an index.
     pub(crate) fn record_commit(&mut self, committed: u64) {
         if matches!(self.confirmation, Confirmation::Proposed(index) if index <= committed) {
@@ -183,8 +188,8 @@ impl ReplicaSetState {
         }
     }
 
-    pub(crate) fn loss(&self) -> Option<Arc<Loss>> {
-        self.loss.clone()
+    pub(crate) fn loss(&self) -> Option<&Arc<Loss>> {
+        self.loss.as_ref()
     }
 
     /// Forgets the loss, and returns whether there was one. The next set says so.
@@ -197,7 +202,7 @@ impl ReplicaSetState {
     }
 
     /// Whether a follower has the data that this owner took over.
-    fn has_data(&self, follower: &FollowerProgress) -> bool {
+    pub(super) fn has_data(&self, follower: &FollowerProgress) -> bool {
         follower.has_all_up_to(self.takeover_index) || is_disabled(Rule::TakeOverFirst)
     }
 
@@ -218,123 +223,6 @@ impl ReplicaSetState {
         if let Some(set) = &self.chosen {
             assert_ne!(self.recovery, Recovery::Missing, "a set is chosen without the data");
             assert_eq!(set.epoch.owner, me, "the set is another owner's");
-        }
-    }
-}
-
-impl<A: Replicated> OwnerState<A> {
-    /// Where this owner has got its registered data from.
-    pub fn recovery(&self) -> Recovery {
-        self.set.recovery
-    }
-
-    /// Starts to serve although the latest registered data may be missing. The slot keeps waiting for its replicas.
-    pub fn resume_partially(&mut self) {
-        debug_assert_eq!(self.set.recovery, Recovery::Missing);
-        self.set.recovery = Recovery::Partial;
-        self.set.is_unclean = true;
-    }
-
-    /// Whether missing nodes may have later registered data.
-    pub fn may_miss_registered_data(&self, now: Millis) -> bool {
-        match self.set.recovery {
-            Recovery::Missing | Recovery::Partial => true,
-            Recovery::Unregistered => {
-                self.may_miss_data(now) && !is_disabled(Rule::WaitForLatestData)
-            }
-            Recovery::Replica { .. } => false,
-        }
-    }
-
-    /// The phase isn't stored, because it also changes with the time, the registry and the followers' progress.
-    pub fn set_phase(&self, node: &Node<A>, now: Millis) -> SetPhase {
-        if self.may_miss_registered_data(now) && self.set.recovery != Recovery::Partial {
-            SetPhase::Recovering
-        } else if self.replicated_index(node).is_some() {
-            SetPhase::Serving
-        } else if node.registry.is_active() {
-            SetPhase::Registering
-        } else {
-            SetPhase::Unused
-        }
-    }
-
-    /// Whether this owner has the data, but no registered set that could commit it. It may still wait for missing
-    /// nodes, too.
-    pub(crate) fn awaits_replicas(&self, node: &Node<A>) -> bool {
-        self.set_phase(node, Millis::NEVER) == SetPhase::Registering
-    }
-
-    /// The index up to which all registered replicas have the log. `None` while they can commit nothing.
-    pub(crate) fn replicated_index(&self, node: &Node<A>) -> Option<u64> {
-        let set = self.set.chosen()?;
-
-        // The next owner learns the set from a majority. It wouldn't ask these replicas for what they commit earlier.
-        let is_registered =
-            node.registry.is_registered(set.number) || is_disabled(Rule::RegisterFirst);
-        let is_large_enough = set.replicas.len() >= node.cluster.required_replicas();
-        if !is_registered
-            || !is_large_enough
-            || !choice::satisfies_zones(&set.replicas, &node.cluster)
-        {
-            return None;
-        }
-
-        let Some(log) = self.log() else { return Some(0) };
-        let mut others = set.replicas.iter().filter(|replica| replica.incarnation != node.me);
-        others.try_fold(log.durable(), |index, replica| {
-            let follower = log.follower(replica.incarnation).filter(|it| self.set.has_data(it))?;
-            Some(index.min(follower.acked()))
-        })
-    }
-
-    /// The index of the first change after the current set was chosen.
-    pub fn set_chosen_at(&self) -> u64 {
-        self.set.chosen_at_index
-    }
-
-    /// Whether the set may acknowledge writes.
-    pub fn is_confirmed(&self) -> bool {
-        matches!(self.set.confirmation, Confirmation::Done | Confirmation::Exempt)
-            || is_disabled(Rule::ConfirmNewSet)
-    }
-
-    /// Makes the next write wait for another empty change, as if the set were new. Does nothing while a change is
-    /// uncommitted that serves the same purpose.
-    pub fn require_confirmation(&mut self) {
-        let is_idle = self.log().is_none_or(|log| log.first_registered_change(0).is_none());
-        if is_idle && self.set.confirmation == Confirmation::Done {
-            self.set.confirmation = Confirmation::Needed;
-        }
-    }
-
-    /// Records that the loss of the next change is tracked. It isn't part of the registered data, but each replica of a
-    /// later set must have it.
-    pub fn track_next_change(&mut self) {
-        self.set.tracked_index = self.log().map_or(0, Log::last) + 1;
-    }
-
-    /// Which of the changes whose loss is tracked this owner has.
-    pub fn completeness(&self, slot: Slot, now: Millis, node: &Node<A>) -> Completeness {
-        if !self.may_miss_registered_data(now) {
-            let loss = self.set.loss.as_ref().filter(|loss| now < loss.expires_at);
-            return loss
-                .map_or(Completeness::All, |loss| Completeness::YoungerThan(loss.age_ms(now)));
-        }
-        let has_expired = |until| until <= now && !is_disabled(Rule::LossesExpire);
-        if node.tracks_losses_until().is_none_or(has_expired) {
-            return Completeness::All;
-        }
-
-        // With an agreed membership, the slot may wait for an operator. But the missing replicas can't have committed
-        // anything since this claim. Without one, they may still serve.
-        let owned_ms = now.since(self.won_at());
-        let waited_ms = node.registry.waited_ms(slot, now).max(owned_ms);
-        match waited_ms.checked_sub(node.replica_wait_ms) {
-            Some(overdue_ms) if node.cluster.memberships.is_some() => {
-                Completeness::YoungerThan(overdue_ms.min(owned_ms))
-            }
-            _ => Completeness::Unknown,
         }
     }
 }

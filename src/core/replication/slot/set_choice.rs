@@ -1,10 +1,10 @@
 //! Chooses the nodes of a replica set. These functions only read.
-use super::Recovery;
+use super::owner::OwnedSlot;
+use super::replica_set::Recovery;
 use crate::log::Log;
 use crate::mutant::{Rule, is_disabled};
 use crate::node::Node;
 use crate::replicated::Replicated;
-use crate::slot::owner::OwnedSlot;
 use orbweb_members::state::ClusterState;
 use orbweb_primitives::frames::ReplicaSet;
 use orbweb_primitives::ids::{Incarnation, NodeId, Stamp};
@@ -28,7 +28,7 @@ impl<A: Replicated> OwnedSlot<'_, A> {
         let state = &self.owner.set;
 
         // The previous owner may still serve reads, which would miss the writes of this set.
-        if matches!(state.recovery, Recovery::Replica { leased_until } if now < leased_until) {
+        if matches!(state.recovery(), Recovery::Replica { leased_until } if now < leased_until) {
             return Choice::Wait;
         }
 
@@ -88,7 +88,7 @@ impl<A: Replicated> OwnedSlot<'_, A> {
 
         let has_registered_data =
             committed.epoch != self.epoch || follower.acked() >= committed.index;
-        let has_tracked_changes = follower.acked() >= state.tracked_index.min(log.committed());
+        let has_tracked_changes = follower.acked() >= state.tracked_index().min(log.committed());
         state.has_data(follower)
             && has_registered_data
             && has_tracked_changes
