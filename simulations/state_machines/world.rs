@@ -29,7 +29,7 @@ use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{ClientId, Incarnation, Slot};
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::value::{ScriptJob, ScriptResult};
-use orbweb_slots::presence::SessionSettings;
+use orbweb_slots::sessions::SessionSettings;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 

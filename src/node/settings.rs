@@ -16,7 +16,7 @@ use orbweb_hooks::{HookStats, Hooks};
 use orbweb_members::serving::{DegradedPolicy, Policy};
 use orbweb_protocol::ids::{NodeId, NodeName};
 use orbweb_pusher::{App, Apps, PusherFormat};
-use orbweb_slots::presence::SessionSettings;
+use orbweb_slots::sessions::SessionSettings;
 
 pub(super) fn state_machine_settings(config: &Config) -> Settings {
     let sessions = SessionSettings {

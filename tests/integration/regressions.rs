@@ -16,7 +16,7 @@ use orbweb_protocol::peer::{
 };
 use orbweb_protocol::time::Millis;
 use orbweb_replication::PARTS_IN_FLIGHT;
-use orbweb_slots::presence::SessionSettings;
+use orbweb_slots::sessions::SessionSettings;
 
 const SLOTS: u16 = 16;
 const SETTINGS: Settings = Settings {

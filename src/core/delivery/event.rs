@@ -25,7 +25,7 @@ use orbweb_protocol::value::{
     ScriptJob, ScriptResult, ValueCounts, ValueKey, ValueReply, ValueResponse,
 };
 use orbweb_replication::ReplicationReport;
-use orbweb_slots::headroom::MemoryBreakdown;
+use orbweb_slots::memory::MemoryBreakdown;
 pub use orbweb_slots::output::{ClaimEvent, ClaimStep, OutgoingFrame};
 use orbweb_slots::owner::SlotCounters;
 use orbweb_values::large_write::PreparedWrite;

@@ -16,11 +16,11 @@ use orbweb_protocol::value::{ScriptJob, ScriptResult, ValueKey, ValueSettings, V
 use orbweb_replication::IncomingPrepare;
 use orbweb_replication::ReplicationReport;
 use orbweb_slots::disk::DiskState;
-use orbweb_slots::headroom::MemoryUsage;
+use orbweb_slots::memory::MemoryUsage;
 use orbweb_slots::output::Output;
 use orbweb_slots::owner::LocalInterest;
 use orbweb_slots::owner::Ownership;
-use orbweb_slots::presence::SessionSettings;
+use orbweb_slots::sessions::SessionSettings;
 use orbweb_slots::validate::check;
 use orbweb_values::large_write::LargeWrite;
 

@@ -60,4 +60,4 @@ pub mod validate;
 
 pub use data::slot_data;
 pub use owner::{disk, fanout, replay, restore, webhooks};
-pub use slot::{counters, headroom, journal, output, parked, presence};
+pub use slot::{counters, journal, memory, output, parked, sessions};

@@ -1,30 +1,37 @@
-//! One slot: what its owner (`slot/owned.rs`) and its followers (`slot/follower.rs`) do with streams, users and values.
+//! One slot: what its owner (`slot/owned.rs`) and its followers (`slot/followed.rs`) do with streams, users and values.
 //! Nothing here knows about other slots, and only `slot/replica.rs` can modify the data. `slot/replicated.rs` and
 //! `slot/application.rs` connect it to the replication protocol.
 //!
-//! Most files here are one type, so they import each other: they have the methods of `OwnedSlot`, by topic.
+//! A file has either a part of the state, which knows no other, or the methods of these two handles for one topic.
 pub(crate) mod application;
 mod changes;
 mod channel_members;
 mod commit;
 mod connections;
 pub mod counters;
+mod decisions;
 pub(crate) mod events;
 mod exports;
-pub(crate) mod follower;
-pub mod headroom;
+pub(crate) mod followed;
+mod follower;
+mod headroom;
 pub mod journal;
+pub mod memory;
 pub(crate) mod node_state;
 mod outcomes;
 pub mod output;
 pub(crate) mod owned;
 pub mod parked;
 pub(crate) mod pending;
-pub mod presence;
+pub(crate) mod pending_changes;
+mod presence;
 mod receipts;
+mod refusals;
 pub(crate) mod replica;
 mod replicated;
 mod requests;
+mod running_script;
+pub mod sessions;
 mod stale_requests;
 mod step_down;
 mod takeover;

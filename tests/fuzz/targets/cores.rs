@@ -13,7 +13,7 @@ use orbweb_protocol::ids::{ClientId, Incarnation};
 use orbweb_protocol::message::{ClientInfo, Message};
 use orbweb_protocol::peer::{OperationBody, PeerFrame, Query};
 use orbweb_protocol::user::UserChange;
-use orbweb_slots::presence::SessionSettings;
+use orbweb_slots::sessions::SessionSettings;
 use orbweb_slots::validate::check;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};

@@ -12,7 +12,7 @@ use orbweb_protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
 use orbweb_protocol::status::Serving;
 use orbweb_protocol::time::OWNER_TIMEOUT_MS;
 use orbweb_protocol::value::{ClusterLayout, KeySpace, StoredValue, Ttl, ValueEdit};
-use orbweb_slots::presence::SessionSettings;
+use orbweb_slots::sessions::SessionSettings;
 
 const SLOTS: u16 = 4;
 const NOW: Millis = Millis(1_000);

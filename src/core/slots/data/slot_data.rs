@@ -22,6 +22,7 @@ use crate::mutant::{Rule, is_disabled};
 use applied::AppliedOperations;
 pub use applied::GAPS_MAX;
 pub use assembler::{AssembledPart, SnapshotAssembler};
+pub(crate) use changes::change_bytes;
 pub use changes::{ChangeSource, Committed, CommittedPublication, NewPublication};
 use detached::DetachedEntry;
 pub use detached::{BRANCHES_MAX, DETACHED_LIMIT_MIN};

@@ -1,7 +1,7 @@
 //! Dispatches the frames for an owner, a claimant or a replica. Most belong to the replication protocol.
 use super::Ownership;
 use super::scan::subscribers;
-use crate::slot::follower::FollowedSlot;
+use crate::slot::followed::FollowedSlot;
 use crate::slot::output::Output;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Slot};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::restore::StoredSlot;
 use crate::data::slot_data::{SlotData, SnapshotAssembler};
 use crate::mutant::{Rule, is_disabled};
-use crate::slot::follower::PendingChanges;
+use crate::slot::pending_changes::PendingChanges;
 use orbweb_members::quorum::Membership;
 use orbweb_protocol::disk::{Members, Record};
 use orbweb_protocol::ids::{Epoch, Slot};

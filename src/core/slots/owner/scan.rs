@@ -167,7 +167,7 @@ mod tests {
     use crate::data::slot_data::SlotData;
     use crate::owner::Ownership;
     use crate::slot::output::Output;
-    use crate::slot::presence::SessionSettings;
+    use crate::slot::sessions::SessionSettings;
     use orbweb_protocol::ids::Incarnation;
 
     #[test]

@@ -4,7 +4,7 @@ use std::ops::Deref;
 use super::Ownership;
 use crate::data::slot_data::SlotData;
 use crate::slot::counters::SlotCounters;
-use crate::slot::headroom::MemoryUsage;
+use crate::slot::memory::MemoryUsage;
 use crate::slot::node_state::{Log, SlotState};
 use orbweb_members::state::ClusterState;
 use orbweb_protocol::headroom::Headroom;

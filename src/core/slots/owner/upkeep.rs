@@ -1,7 +1,7 @@
 //! Periodic work on the data and the subscribers of many slots.
 use super::Ownership;
 use crate::data::slot_data::SlotData;
-use crate::slot::headroom::MemoryUsage;
+use crate::slot::memory::MemoryUsage;
 use crate::slot::node_state::{Log, NodeState, Slots};
 use crate::slot::output::Output;
 use crate::slot::owned::OwnedSlot;

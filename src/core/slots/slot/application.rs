@@ -1,5 +1,5 @@
 //! Dispatches the events of the replication protocol. It decides nothing.
-use super::follower::FollowedSlot;
+use super::followed::FollowedSlot;
 use super::node_state::{Shared, SlotContext, SlotState, unpark};
 use super::owned::OwnedSlot;
 use super::parked::OwnerRequest;

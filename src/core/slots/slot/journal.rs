@@ -11,9 +11,7 @@ use std::collections::BTreeSet;
 use std::ops::{Deref, RangeInclusive};
 use std::sync::Arc;
 
-use super::node_state::{Shared, SlotState};
-use super::replicated::change_bytes;
-use crate::data::slot_data::{SlotData, SnapshotParts, snapshot_bytes};
+use crate::data::slot_data::{SlotData, SnapshotParts, change_bytes, snapshot_bytes};
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::disk::Record;
 use orbweb_protocol::ids::{Epoch, Slot};
@@ -22,7 +20,7 @@ use orbweb_protocol::peer::{Change, SlotSnapshot};
 use orbweb_protocol::slot_set::SlotSet;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
-use orbweb_replication::{Disk, DiskBatch, Replication};
+use orbweb_replication::{Application, Disk, DiskBatch, Replication, SlotState};
 
 /// The maximum bytes of changes that wait for the disk. Above it, they are dropped, and their slots are rewritten. Most
 /// of these bytes are shared with the slot data.
@@ -37,6 +35,11 @@ const SNAPSHOT_BYTES_MAX: usize = 4 << 20;
 const SLOT_OVERHEAD_BYTES: usize = 4 << 10;
 /// The maximum bytes of changes in one record, so that corruption loses little.
 const RECORD_BYTES: usize = 256 << 10;
+
+/// The application whose slots are written. It contains the journal, so the journal doesn't name it.
+pub(crate) trait HasSlotData: Application<Data: Deref<Target = SlotData>> {}
+
+impl<A: Application<Data: Deref<Target = SlotData>>> HasSlotData for A {}
 
 /// A change or a snapshot that isn't on the disk yet.
 #[derive(Clone, Debug)]
@@ -182,7 +185,7 @@ impl Journal {
     }
 
     /// Marks a slot to be rewritten, so that its old files can be deleted.
-    pub(crate) fn mark_for_compaction(&mut self, state: &SlotState) {
+    pub(crate) fn mark_for_compaction(&mut self, state: &SlotState<impl HasSlotData>) {
         if !is_rewritten_in_steps(state) {
             self.mark_for_rewrite(state.id);
         } else if self.enabled && self.running.as_ref().is_none_or(|it| it.slot != state.id) {
@@ -194,7 +197,7 @@ impl Journal {
     pub(crate) fn take_batch(
         &mut self,
         priority: &SlotSet,
-        replication: &Replication<Shared>,
+        replication: &Replication<impl HasSlotData>,
         disk: &mut Disk,
         now: Millis,
     ) -> (Batch, DiskBatch) {
@@ -342,20 +345,24 @@ impl Batch {
     }
 }
 
-fn is_rewritten_in_steps(state: &SlotState) -> bool {
+fn is_rewritten_in_steps(state: &SlotState<impl HasSlotData>) -> bool {
     state.data().is_some_and(|data| {
         data.values.is_large() && data.values.bytes() > 2 * data.values.step_bytes().end()
     })
 }
 
-fn start_rewrite(state: &SlotState, is_compaction: bool, now: Millis) -> Option<Rewrite> {
+fn start_rewrite(
+    state: &SlotState<impl HasSlotData>,
+    is_compaction: bool,
+    now: Millis,
+) -> Option<Rewrite> {
     let (slot, promised, data) = (state.id, state.promised(), state.data()?);
     let (parts, step_bytes) = (data.start_snapshot(slot, &[], None, now), data.values.step_bytes());
     Some(Rewrite { slot, promised, is_compaction, parts, next_part: 0, step_bytes })
 }
 
 /// The size of the data in bytes, and the disk records for all of it.
-fn to_records(state: &SlotState, now: Millis) -> (usize, Vec<Record>) {
+fn to_records(state: &SlotState<impl HasSlotData>, now: Millis) -> (usize, Vec<Record>) {
     let empty = SlotData::default();
     let snapshots = state.data().map_or(&empty, Deref::deref).snapshot_parts(state.id, &[], now);
     let (promised, parts) = (state.promised(), snapshots.len() as u32);

@@ -1,11 +1,11 @@
 //! The state that all slots of a node share, and the types of `orbweb-replication` for this crate's data.
 use super::counters::SlotCounters;
-use super::headroom::SlotMemory;
 use super::journal::Journal;
-use super::outcomes::RefusedOperations;
+use super::memory::SlotMemory;
 use super::parked::{OwnerRequest, Parked};
 use super::pending::PendingWork;
-use super::presence::SessionSettings;
+use super::refusals::RefusedOperations;
+use super::sessions::SessionSettings;
 use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Slot};

@@ -6,20 +6,16 @@
 //! | `AppliedOperations` | the numbers of the operations that changed something | with the data, on all replicas |
 //! | `ReplyCache` | the replies to operations on values | with the data, until the requester has them |
 //! | [`Decisions`] | the operations that changed nothing, were refused, or were overtaken | while this node owns the slot |
-//! | [`RefusedOperations`] | the last refused operation on values | on this node, across its ownerships |
-mod decisions;
-mod refusals;
-
+//! | `RefusedOperations` | the last refused operation on values | on this node, across its ownerships |
+use super::decisions::Decisions;
 use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
 use crate::mutant::{Rule, is_disabled};
-pub(crate) use decisions::Decisions;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{Operation, OperationBody};
 use orbweb_protocol::value::ValueReply;
-pub(crate) use refusals::RefusedOperations;
 
 /// Whether an operation has run.
 #[derive(Clone, PartialEq, Debug)]

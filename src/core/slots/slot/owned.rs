@@ -2,18 +2,16 @@
 //! soon as the slot is promised to another node.
 use std::ops::Deref;
 
+use super::decisions::Decisions;
 use super::exports::Exports;
 use super::node_state::{Log, NodeState, Owner, Shared, SlotContext, Slots};
-use super::outcomes::Decisions;
-use super::presence::DisconnectedUser;
-use super::requests::RequesterDigests;
-use super::values::{RunningScript, ValueWrites};
+use super::running_script::RunningScript;
+use super::sessions::OfflineTimers;
 use crate::data::slot_data::SlotData;
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::peer::ChangeRange;
-use orbweb_protocol::small_map::SmallMap;
+use orbweb_protocol::peer::{ChangeRange, PeerFrame};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_replication::Replica;
@@ -36,8 +34,7 @@ pub(crate) struct OwnerState {
     pub(crate) subscribers: Option<Box<Subscribers>>,
     /// The digests that anti-entropy has asked for. They are valid until the slot changes; the scan then clears them.
     pub(crate) cached_digests: Vec<(Incarnation, RequesterDigests)>,
-    /// Users without a connection, by inbox.
-    pub(crate) disconnected_users: SmallMap<Channel, DisconnectedUser>,
+    pub(super) offline_timers: OfflineTimers,
     /// The workers that wait for jobs or members. `None` while there are none.
     pub(crate) workers: Option<Box<IdleWorkers>>,
     /// The versions that large reads use. `None` while there are none.
@@ -48,6 +45,28 @@ pub(crate) struct OwnerState {
     /// `None` until the first operation.
     pub(super) decisions: Option<Box<Decisions>>,
     pub(crate) value_writes: ValueWrites,
+}
+
+/// The fingerprints of what an owner has for one requester in one slot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct RequesterDigests {
+    /// Its channels, and its clients in their presence.
+    pub(super) interest: u64,
+    /// The last positions of these channels, and the states of their users.
+    pub(super) positions: u64,
+    /// The member lists of these channels.
+    pub(super) members: u64,
+}
+
+/// An owner's state for the writes of values.
+#[derive(Debug, Default)]
+pub(crate) struct ValueWrites {
+    /// When this owner last committed one.
+    pub(super) committed_at: Millis,
+    /// The results of the writes that were in flight when the replica set was chosen. They wait for its confirmation.
+    pub(super) held_results: Vec<(Incarnation, PeerFrame)>,
+    /// The index at which the latest change in parts ends, and when it was made.
+    pub(crate) last_large_change: (u64, Millis),
 }
 
 impl OwnerState {

@@ -2,62 +2,12 @@
 //! owner can tell from the subscribers whether there is one. It writes the status into the user's record. A new owner
 //! has the record, and the requesters report their interest again.
 use super::node_state::SlotContext;
-use super::owned::{OwnedSlot, OwnerState};
-use super::pending::PendingWork;
+use super::owned::OwnedSlot;
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::ids::Slot;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::UserChange;
 use orbweb_users::record::UserRecord;
 use orbweb_users::subscribers::Subscribers;
-
-/// When users count as offline, and when their data is deleted. This must be the same on all nodes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SessionSettings {
-    /// How long a user may be without a connection before the owner marks the user offline, in milliseconds.
-    pub offline_after_ms: u64,
-    /// How long subscriptions and attributes outlive the last connection, in milliseconds.
-    pub ttl_ms: u64,
-    /// Whether a user's connections get the attributes whenever these change.
-    pub pushes_attributes: bool,
-}
-
-impl Default for SessionSettings {
-    fn default() -> Self {
-        Self { offline_after_ms: 10_000, ttl_ms: 120_000, pushes_attributes: false }
-    }
-}
-
-/// A user without a connection.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct DisconnectedUser {
-    since: Millis,
-    /// The user is marked offline `offline_after_ms` after this time. It starts as `since`, and is postponed if the
-    /// slot can't accept the change then.
-    timer_start: Millis,
-}
-
-impl OwnerState {
-    fn start_offline_timer(
-        &mut self,
-        slot: Slot,
-        user: &Channel,
-        now: Millis,
-        pending: &mut PendingWork,
-    ) {
-        if !self.disconnected_users.contains_key(user) {
-            let disconnected = DisconnectedUser { since: now, timer_start: now };
-            self.disconnected_users.insert(user.clone(), disconnected);
-            pending.offline_timers.insert((now, slot, user.clone()));
-        }
-    }
-
-    fn cancel_offline_timer(&mut self, slot: Slot, user: &Channel, pending: &mut PendingWork) {
-        if let Some(DisconnectedUser { timer_start, .. }) = self.disconnected_users.remove(user) {
-            pending.offline_timers.remove(&(timer_start, slot, user.clone()));
-        }
-    }
-}
 
 /// The presence tracking of an owned slot.
 pub(crate) struct PresenceTracker<'a, 'owned> {
@@ -77,18 +27,18 @@ impl PresenceTracker<'_, '_> {
         if !cx.node.app.tracks_presence(user) {
             return;
         }
-        match (self.slot.state.has_subscribers(user), self.is_online(user)) {
-            (false, true) => self.slot.state.start_offline_timer(
-                self.slot.id,
-                user,
-                cx.now,
-                &mut cx.node.app.pending,
-            ),
-            (true, false) => {
-                self.slot.state.cancel_offline_timer(self.slot.id, user, &mut cx.node.app.pending);
-                self.slot.log_user_change(user, UserChange::Online, cx);
-            }
-            _ => self.slot.state.cancel_offline_timer(self.slot.id, user, &mut cx.node.app.pending),
+
+        let (is_connected, is_online) =
+            (self.slot.state.has_subscribers(user), self.is_online(user));
+        let timers = &mut self.slot.state.offline_timers;
+        if is_online && !is_connected {
+            timers.start(self.slot.id, user, cx.now, &mut cx.node.app.pending);
+        } else {
+            timers.cancel(self.slot.id, user, &mut cx.node.app.pending);
+        }
+
+        if is_connected && !is_online {
+            self.slot.log_user_change(user, UserChange::Online, cx);
         }
         self.sync_connections(user, cx);
     }
@@ -117,23 +67,20 @@ impl PresenceTracker<'_, '_> {
         next_start: Millis,
         cx: &mut SlotContext<'_>,
     ) {
-        let disconnected = self
-            .slot
-            .state
-            .disconnected_users
-            .get_mut(user)
-            .filter(|disconnected| disconnected.timer_start == timer_start);
-        let Some(disconnected) = disconnected else { return };
-        disconnected.timer_start = next_start;
-        let change = UserChange::Offline { ago_ms: cx.now.since(disconnected.since) };
-        cx.node.app.pending.offline_timers.insert((next_start, self.slot.id, user.clone()));
+        let (timers, pending) = (&mut self.slot.state.offline_timers, &mut cx.node.app.pending);
+        let Some(since) = timers.restart(self.slot.id, user, timer_start, next_start, pending)
+        else {
+            return;
+        };
+
+        let change = UserChange::Offline { ago_ms: cx.now.since(since) };
         let is_gone = !self.slot.state.has_subscribers(user) && self.is_online(user);
         if is_gone && self.slot.may_miss_replica(cx.now) {
             // A requester may not have reported yet that the user is connected.
             return;
         }
         if !is_gone || self.slot.log_user_change(user, change, cx) {
-            self.slot.state.cancel_offline_timer(self.slot.id, user, &mut cx.node.app.pending);
+            self.slot.state.offline_timers.cancel(self.slot.id, user, &mut cx.node.app.pending);
         }
     }
 

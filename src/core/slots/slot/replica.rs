@@ -12,8 +12,8 @@ mod merge;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::follower::FollowedSlot;
-use super::headroom::MemoryUsage;
+use super::followed::FollowedSlot;
+use super::memory::MemoryUsage;
 use super::node_state::{NodeState, Shared, SlotContext, SlotState};
 use super::owned::OwnedSlot;
 use super::waiters::Waiters;

@@ -1,18 +1,18 @@
 //! Describes streams, users and values to the replication protocol: their sizes, commit rules and snapshots.
 use std::ops::Deref;
 
-use super::follower::PendingChanges;
 use super::node_state::Shared;
 use super::output::Output;
 use super::owned::OwnerState;
+use super::pending_changes::PendingChanges;
 use super::replica::AccountedData;
 use super::waiters::Waiters;
-use crate::data::slot_data::{SnapshotAssembler, SnapshotParts, snapshot_bytes};
+use crate::data::slot_data::{SnapshotAssembler, SnapshotParts, change_bytes, snapshot_bytes};
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{
-    Change, ChannelInterest, ENTRY_OVERHEAD_BYTES, Lane, PROTOCOL_OF_ARCHIVE, PeerFrame,
-    RecentChange, SlotInterest, SlotPositions, SlotSnapshot, TableChange, ValueDelta,
+    Change, ChannelInterest, Lane, PROTOCOL_OF_ARCHIVE, PeerFrame, RecentChange, SlotInterest,
+    SlotPositions, SlotSnapshot, TableChange, ValueDelta,
 };
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::PROTOCOL_OF_PATCHES;
@@ -197,27 +197,4 @@ fn values_of<T>(items: Vec<ForSlot<T>>) -> Vec<T> {
 fn has_patches(recent: &RecentChange) -> bool {
     let TableChange::Values(change, ..) = &recent.change else { return false };
     change.deltas.iter().any(|delta| matches!(delta, ValueDelta::Patch { .. }))
-}
-
-/// The approximate size of a change in bytes.
-pub(crate) fn change_bytes(change: &Change) -> usize {
-    match change {
-        Change::Publish { entry, .. } => {
-            entry.publication.message.size_bytes() + ENTRY_OVERHEAD_BYTES
-        }
-        Change::User { stamped, .. } => stamped.change.len() + ENTRY_OVERHEAD_BYTES,
-        Change::Remove { removal, .. } => (removal.last_positions.len() + 1) * ENTRY_OVERHEAD_BYTES,
-        Change::EventsDelivered { watermarks, .. } => (watermarks.len() + 1) * ENTRY_OVERHEAD_BYTES,
-        Change::IdempotencyKey { key, .. } => key.len() + ENTRY_OVERHEAD_BYTES,
-        Change::Values { change, .. } | Change::ValuesPart { change, .. } => change.size_bytes(),
-        Change::PurgeValueTombstones { keys } => {
-            keys.iter().map(|it| it.key.name().len() + ENTRY_OVERHEAD_BYTES).sum()
-        }
-        Change::ForgetRequesters { requesters } => requesters.len() * ENTRY_OVERHEAD_BYTES,
-        Change::Gaps { gaps, .. } => (gaps.len() + 1) * ENTRY_OVERHEAD_BYTES,
-        Change::CreateStream { .. }
-        | Change::DeleteStream { .. }
-        | Change::PurgeUserTombstones { .. }
-        | Change::TakeOverValues { .. } => ENTRY_OVERHEAD_BYTES,
-    }
 }

@@ -16,12 +16,24 @@ use super::owned::{OwnedSlot, OwnerState};
 use super::parked::OwnerRequest;
 use super::values::{OwnedValues, scope};
 use crate::mutant::{Rule, is_disabled};
-pub(crate) use interest::RequesterDigests;
 use orbweb_protocol::channel::Channel;
+use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Position, Slot};
 use orbweb_protocol::message::{Message, OperationId, Publication};
-use orbweb_protocol::peer::{Lane, Operation, OperationBody, PeerFrame, Query};
+use orbweb_protocol::peer::{Lane, Operation, OperationBody, PeerFrame, Query, Response};
 use orbweb_replication::CommitRule;
+
+/// A response, or the position that must be committed before there is one.
+enum QueryResult {
+    Ready(Response),
+    AfterCommit(Position),
+}
+
+impl From<ErrorCode> for QueryResult {
+    fn from(code: ErrorCode) -> Self {
+        Self::Ready(Response::Failed(code))
+    }
+}
 
 impl OwnerState {
     /// Sends an ephemeral publication, which no history stores, to the requesters that have subscribers.

@@ -17,6 +17,7 @@ use smallvec::{SmallVec, smallvec};
 use super::node_state::SlotContext;
 use super::outcomes::{OperationStatus, SequencedOperation};
 use super::owned::OwnedSlot;
+use super::running_script::ScriptPhase;
 use super::waiters::Waiters;
 use large_write::write_sizes;
 use orbweb_primitives::lazy_box::HasEmpty;
@@ -34,9 +35,6 @@ use orbweb_values::workers::ready_for_workers;
 pub(crate) use reads::current_value;
 pub(super) use reads::scope;
 pub(crate) use removal::{KEYS_PER_CHANGE, needs_tombstones};
-pub(crate) use replica_set::ValueWrites;
-pub(crate) use scripts::RunningScript;
-use scripts::ScriptPhase;
 
 /// The owner's handle to the values of a slot.
 pub(crate) struct OwnedValues<'a, 'slot>(pub(crate) &'a mut OwnedSlot<'slot>);

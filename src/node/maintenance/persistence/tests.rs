@@ -13,7 +13,7 @@ use orbweb_delivery::state_machine::Settings;
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::time::Millis;
 use orbweb_runtime::memory::Headroom;
-use orbweb_slots::presence::SessionSettings;
+use orbweb_slots::sessions::SessionSettings;
 use orbweb_storage::DataDir;
 use orbweb_storage::storage::{DiskFuture, DiskJob, FsStorage};
 

@@ -9,7 +9,7 @@ use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::Position;
 use orbweb_protocol::message::{Message, OperationId, Publication};
-use orbweb_protocol::peer::{Change, EntrySnapshot};
+use orbweb_protocol::peer::{Change, ENTRY_OVERHEAD_BYTES, EntrySnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_streams::stream::{Entry, Stream};
@@ -251,5 +251,28 @@ impl SlotData {
         drop(stream);
         self.drop_removed(channel, true);
         Some(CommittedPublication { previous, publication, operation })
+    }
+}
+
+/// The approximate size of a change in bytes.
+pub(crate) fn change_bytes(change: &Change) -> usize {
+    match change {
+        Change::Publish { entry, .. } => {
+            entry.publication.message.size_bytes() + ENTRY_OVERHEAD_BYTES
+        }
+        Change::User { stamped, .. } => stamped.change.len() + ENTRY_OVERHEAD_BYTES,
+        Change::Remove { removal, .. } => (removal.last_positions.len() + 1) * ENTRY_OVERHEAD_BYTES,
+        Change::EventsDelivered { watermarks, .. } => (watermarks.len() + 1) * ENTRY_OVERHEAD_BYTES,
+        Change::IdempotencyKey { key, .. } => key.len() + ENTRY_OVERHEAD_BYTES,
+        Change::Values { change, .. } | Change::ValuesPart { change, .. } => change.size_bytes(),
+        Change::PurgeValueTombstones { keys } => {
+            keys.iter().map(|it| it.key.name().len() + ENTRY_OVERHEAD_BYTES).sum()
+        }
+        Change::ForgetRequesters { requesters } => requesters.len() * ENTRY_OVERHEAD_BYTES,
+        Change::Gaps { gaps, .. } => (gaps.len() + 1) * ENTRY_OVERHEAD_BYTES,
+        Change::CreateStream { .. }
+        | Change::DeleteStream { .. }
+        | Change::PurgeUserTombstones { .. }
+        | Change::TakeOverValues { .. } => ENTRY_OVERHEAD_BYTES,
     }
 }

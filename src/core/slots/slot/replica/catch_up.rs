@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{AnySlot, update};
 use crate::mutant::{Rule, is_disabled};
-use crate::slot::follower::FollowedSlot;
+use crate::slot::followed::FollowedSlot;
 use crate::slot::journal::Journal;
 use crate::slot::node_state::{NodeState, SlotContext};
 use orbweb_protocol::ids::{Incarnation, Slot};

@@ -3,7 +3,7 @@
 //! sends a requester the publications that it has missed in the streams that it subscribes to.
 use super::delivery_frame;
 use crate::slot::node_state::{NodeState, SlotContext};
-use crate::slot::owned::OwnedSlot;
+use crate::slot::owned::{OwnedSlot, RequesterDigests};
 use crate::slot::users::{known_user_state, state_parts};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Incarnation;
@@ -14,17 +14,6 @@ use orbweb_protocol::peer::{
 use orbweb_streams::stream::{CATCH_UP_LEN_MAX, Resume, Stream};
 use orbweb_users::record::{StateParts, combine_user_digests, user_digest};
 use orbweb_users::subscribers::{Subscribers, positions_digest};
-
-/// The fingerprints of what an owner has for one requester in one slot.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct RequesterDigests {
-    /// Its channels, and its clients in their presence.
-    interest: u64,
-    /// The last positions of these channels, and the states of their users.
-    positions: u64,
-    /// The member lists of these channels.
-    members: u64,
-}
 
 impl OwnedSlot<'_> {
     /// Compares the fingerprint of a requester's interest with the owner's record of it. `has_changed`: the slot may

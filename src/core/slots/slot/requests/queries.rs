@@ -1,5 +1,6 @@
 //! Serves queries from requesters: subscriptions, reads and presence. Only committed data is visible. A query for
 //! uncommitted data waits for the commit.
+use super::QueryResult;
 use super::subscribe::Subscriber;
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::{OwnedSlot, OwnerState};
@@ -14,18 +15,6 @@ use orbweb_protocol::peer::{Change, PeerFrame, Query, Response};
 use orbweb_protocol::user::Stamp;
 use orbweb_streams::stream::Stream;
 use orbweb_users::subscribers::PresenceStats;
-
-/// A response, or the position that must be committed before there is one.
-pub(super) enum QueryResult {
-    Ready(Response),
-    AfterCommit(Position),
-}
-
-impl From<ErrorCode> for QueryResult {
-    fn from(code: ErrorCode) -> Self {
-        Self::Ready(Response::Failed(code))
-    }
-}
 
 impl OwnerState {
     /// The requesters that have subscribers of a channel, and those that may have some: live nodes that have not reported

@@ -1,5 +1,5 @@
 //! Decides where a subscription starts, and which earlier publications its client gets.
-use super::queries::QueryResult;
+use super::QueryResult;
 use crate::data::slot_data::SlotData;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;

@@ -2,23 +2,10 @@
 use super::OwnedValues;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
-use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::peer::{Change, Lane, PeerFrame, ValuesSnapshot};
-use orbweb_protocol::time::Millis;
+use orbweb_protocol::peer::{Change, Lane, ValuesSnapshot};
 
 /// After this long without a commit, the replicas' disks must learn of another one before the next write.
 const CONFIRM_AFTER_MS: u64 = 1_000;
-
-/// An owner's state for the writes of values.
-#[derive(Debug, Default)]
-pub(crate) struct ValueWrites {
-    /// When this owner last committed one.
-    pub(in crate::slot) committed_at: Millis,
-    /// The results of the writes that were in flight when the replica set was chosen. They wait for its confirmation.
-    pub(in crate::slot) held_results: Vec<(Incarnation, PeerFrame)>,
-    /// The index at which the latest change in parts ends, and when it was made.
-    pub(crate) last_large_change: (u64, Millis),
-}
 
 impl OwnedValues<'_, '_> {
     /// Starts or continues the version vector of the values under this owner's epoch.

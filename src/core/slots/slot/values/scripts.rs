@@ -11,8 +11,9 @@ use super::removal::KEYS_PER_CHANGE;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnerState;
+use crate::slot::running_script::{RunningScript, ScriptPhase};
 use orbweb_protocol::message::OperationId;
-use orbweb_protocol::time::{BUSY_TIMEOUT_MS, Millis, OWNER_TIMEOUT_MS};
+use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{
     STEP_OVERHEAD_BYTES, ScriptJob, ScriptResult, ValueKey, ValueRequest, ValueStep,
 };
@@ -23,64 +24,18 @@ const REMOVALS_PER_SCRIPT: usize = 32;
 /// A script counts as long after this time. Executing its result can take about as long as making it did.
 const LONG_SCRIPT_MS: u64 = 20;
 
-/// The script that a slot's writes wait for.
-#[derive(Debug)]
-pub(crate) struct RunningScript {
-    operation: OperationId,
-    started_at: Millis,
-    /// Without a heartbeat, the script counts as lost at this time.
-    expires_at: Millis,
-    /// Whether the slot's data was merged since. Versions don't show that.
-    is_stale: bool,
-    phase: ScriptPhase,
-    /// The next index of the log when its write turned out to be large.
-    large_write_from: Option<u64>,
-}
-
-#[derive(Debug, Default)]
-pub(super) enum ScriptPhase {
-    /// A thread runs the script, or prepares its write.
-    #[default]
-    Running,
-    /// The owner executes the result with the script's request.
-    Finished(ScriptResult),
-    /// The parts of its write are being logged.
-    Sending(PreparedWrite),
-    /// The owner completes the write with the script's request.
-    Prepared(PreparedWrite),
-}
-
-impl RunningScript {
-    fn has_result(&self) -> bool {
-        matches!(self.phase, ScriptPhase::Finished(_) | ScriptPhase::Prepared(_))
-    }
-
-    /// Renews the lock after a heartbeat of an operation's script. Returns whether that script holds it.
-    pub(crate) fn renew(&mut self, operation: OperationId, now: Millis) -> bool {
-        if self.operation == operation {
-            self.expires_at = (now + OWNER_TIMEOUT_MS).min(self.started_at + BUSY_TIMEOUT_MS);
-        }
-        self.operation == operation && now < self.expires_at
-    }
-
-    /// Discards the result, because the script may have read members that are gone.
-    pub(crate) fn invalidate(&mut self) {
-        self.is_stale = true;
-    }
-}
-
 impl OwnerState {
     /// The time of the running script, if there is one.
     pub(crate) fn frozen_time(&self, now: Millis) -> Option<Millis> {
         let running = self.script.as_ref()?;
-        (now < running.expires_at).then_some(running.started_at)
+        (!running.has_expired(now)).then_some(running.started_at())
     }
 
     /// Whether a large write is under way. Any other change of the values would void it.
     pub(super) fn has_large_write(&self, now: Millis) -> bool {
         self.script
             .as_ref()
-            .is_some_and(|script| script.large_write_from.is_some() && now < script.expires_at)
+            .is_some_and(|script| script.large_write_from().is_some() && !script.has_expired(now))
     }
 }
 
@@ -110,9 +65,9 @@ impl OwnedValues<'_, '_> {
         request: &ValueRequest,
         cx: &mut SlotContext<'_>,
     ) -> bool {
-        self.0.state.script.take_if(|it| cx.now >= it.expires_at);
+        self.0.state.script.take_if(|it| it.has_expired(cx.now));
         match (&self.0.state.script, request) {
-            (Some(running), _) if running.operation == operation => !running.has_result(),
+            (Some(running), _) if running.operation() == operation => !running.has_result(),
             (Some(_), ValueRequest::Script(_)) => true,
             (Some(_), _) => !is_disabled(Rule::ScriptLocksSlot),
             (None, ValueRequest::Script(script))
@@ -121,15 +76,7 @@ impl OwnedValues<'_, '_> {
             {
                 self.remove_expired_before_script(cx);
 
-                let running = RunningScript {
-                    operation,
-                    started_at: cx.now,
-                    expires_at: cx.now + OWNER_TIMEOUT_MS,
-                    is_stale: false,
-                    phase: ScriptPhase::Running,
-                    large_write_from: None,
-                };
-                self.0.state.script = Some(Box::new(running));
+                self.0.state.script = Some(Box::new(RunningScript::start(operation, cx.now)));
                 cx.out.scripts.push(ScriptJob {
                     slot: self.0.id,
                     operation,
@@ -147,12 +94,11 @@ impl OwnedValues<'_, '_> {
         operation: OperationId,
         cx: &SlotContext<'_>,
     ) -> Option<ScriptPhase> {
-        let running = self.0.state.script.take_if(|running| running.operation == operation)?;
+        let running = self.0.state.script.take_if(|running| running.operation() == operation)?;
+        let started_at = running.started_at();
         match running.phase {
-            _ if running.is_stale => None,
-            ScriptPhase::Prepared(write) if !self.is_current(&write, running.started_at, cx) => {
-                None
-            }
+            _ if running.is_stale() => None,
+            ScriptPhase::Prepared(write) if !self.is_current(&write, started_at, cx) => None,
             phase => Some(phase),
         }
     }
@@ -160,7 +106,7 @@ impl OwnedValues<'_, '_> {
     /// The script of an operation, if its result hasn't arrived yet.
     fn running_script(&mut self, operation: OperationId) -> Option<&mut RunningScript> {
         self.0.state.script.as_deref_mut().filter(|script| {
-            script.operation == operation && matches!(script.phase, ScriptPhase::Running)
+            script.operation() == operation && matches!(script.phase, ScriptPhase::Running)
         })
     }
 
@@ -171,7 +117,7 @@ impl OwnedValues<'_, '_> {
         result: &ScriptResult,
         cx: &SlotContext<'_>,
     ) -> Option<LargeWrite> {
-        let started_at = self.running_script(operation)?.started_at;
+        let started_at = self.running_script(operation)?.started_at();
         let bytes = result.transaction.steps.iter().map(ValueStep::size_bytes).sum::<usize>()
             + result.transaction.guards.len() * STEP_OVERHEAD_BYTES;
         let is_small = write_sizes(cx).is_small(bytes) && cx.now.since(started_at) < LONG_SCRIPT_MS;
@@ -179,19 +125,18 @@ impl OwnedValues<'_, '_> {
             return None;
         }
 
-        self.running_script(operation)?.large_write_from = Some(self.0.next_stamp().index);
+        let next = self.0.next_stamp().index;
+        self.running_script(operation)?.mark_large(next);
         Some(self.large_write(started_at, cx))
     }
 
     /// Whether channels have used their half of the indexes that a large write leaves, and must now wait for it. The other
     /// half is for the owner's own changes.
     pub(in crate::slot) fn lacks_spare_indexes(&self, cx: &SlotContext<'_>) -> bool {
-        let Some(RunningScript { large_write_from: Some(from), phase, .. }) =
-            self.0.state.script.as_deref()
-        else {
-            return false;
-        };
-        let parts = match phase {
+        let Some(running) = self.0.state.script.as_deref() else { return false };
+        let Some(from) = running.large_write_from() else { return false };
+
+        let parts = match &running.phase {
             ScriptPhase::Sending(PreparedWrite { parts: Some(parts), .. }) => parts.sent().into(),
             _ => 0,
         };
@@ -219,8 +164,7 @@ impl OwnedValues<'_, '_> {
         cx: &mut SlotContext<'_>,
     ) {
         let Some(running) = self.running_script(operation) else { return };
-        running.phase = ScriptPhase::Sending(write);
-        running.expires_at = running.started_at + BUSY_TIMEOUT_MS;
+        running.start_sending(write);
         self.continue_large_write(cx);
     }
 
@@ -237,7 +181,7 @@ impl OwnedValues<'_, '_> {
         let ScriptPhase::Sending(mut write) = std::mem::take(&mut running.phase) else { return };
 
         // Followers needn't hold the parts of a write that will be refused.
-        let may_succeed = self.is_current(&write, running.started_at, cx)
+        let may_succeed = self.is_current(&write, running.started_at(), cx)
             && write
                 .executed
                 .as_ref()
