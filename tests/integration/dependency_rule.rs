@@ -2,7 +2,7 @@
 //! count, too.
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{read_dir, read_to_string};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
@@ -113,20 +113,56 @@ fn broken_rule(crates: &Crates, from: &str, to: &str) -> Option<&'static str> {
     }
 }
 
-/// The first path segment after each `crate::` in the files of a module, outside comments and tests.
-fn imported_modules(module: &Path) -> BTreeSet<String> {
-    let text = read_to_string(module.with_extension("rs")).unwrap_or_default();
+/// The paths that a module and its children name, outside comments and tests. Each is relative to the crate.
+fn imported_paths(root: &Path, module: &Path) -> BTreeSet<PathBuf> {
+    let text = read_to_string(root.join(module).with_extension("rs")).expect("a module");
     let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
-    let paths = lines.flat_map(|line| line.split("crate::").skip(1));
-    let mut imported: BTreeSet<String> = paths
-        .map(|path| path.chars().take_while(|it| it.is_alphanumeric() || *it == '_').collect())
-        .collect();
+    let is_separator = |it: char| !it.is_alphanumeric() && it != '_' && it != ':';
+    let words = lines.flat_map(|line| line.split(is_separator));
+    let mut paths: BTreeSet<PathBuf> = words.filter_map(|word| resolve(module, word)).collect();
 
-    for child in child_modules(module) {
-        imported.extend(imported_modules(&module.join(child)));
+    for child in child_modules(&root.join(module)) {
+        paths.extend(imported_paths(root, &module.join(child)));
     }
-    imported
+    paths
+}
+
+/// Resolves a path that starts with `crate` or `super`, and is written in `module`.
+fn resolve(module: &Path, path: &str) -> Option<PathBuf> {
+    if !path.starts_with("crate::") && !path.starts_with("super::") {
+        return None;
+    }
+
+    let mut resolved = module.to_owned();
+    for segment in path.split("::") {
+        match segment {
+            "crate" => resolved.clear(),
+            "super" => resolved = resolved.parent()?.to_owned(),
+            name => resolved.push(name),
+        }
+    }
+    Some(resolved)
+}
+
+/// The children of a module, each with the siblings that it imports.
+fn sibling_imports(root: &Path, parent: &Path) -> Crates {
+    let imports_of = |child: String| {
+        let paths = imported_paths(root, &parent.join(&child));
+        let siblings = paths.iter().filter_map(|it| it.strip_prefix(parent).ok()?.iter().next());
+        let names = siblings.filter_map(|it| it.to_str()).filter(|name| *name != child);
+        let dependencies = names.map(str::to_owned).collect();
+        (child, Crate { layer: "core", dependencies })
+    };
+    child_modules(&root.join(parent)).into_iter().map(imports_of).collect()
+}
+
+/// The modules below `parent`, at any depth, that are on a circle with their siblings.
+fn modules_on_circles(root: &Path, parent: &Path) -> Vec<PathBuf> {
+    let children = sibling_imports(root, parent);
+    let on_circle = children.keys().filter(|child| reaches(&children, child, child));
+    let deeper = children.keys().flat_map(|child| modules_on_circles(root, &parent.join(child)));
+    on_circle.map(|child| parent.join(child)).chain(deeper).collect()
 }
 
 fn child_modules(directory: &Path) -> BTreeSet<String> {
@@ -141,21 +177,33 @@ fn child_modules(directory: &Path) -> BTreeSet<String> {
 fn the_modules_of_the_core_import_each_other_in_no_circle() {
     for name in ["slots", "values", "users", "streams", "replication", "members", "primitives"] {
         let root = Path::new(ROOT).join("src/core").join(name);
-        let modules = child_modules(&root).into_iter().map(|module| {
-            let mut dependencies = imported_modules(&root.join(&module));
-            dependencies.remove(&module);
-            (module, Crate { layer: "core", dependencies })
-        });
-        let modules: Crates = modules.collect();
-
+        let modules = sibling_imports(&root, Path::new(""));
         assert!(
             modules.values().any(|it| !it.dependencies.is_empty()),
             "no import of {name} was found"
         );
-        let circle: Vec<_> =
-            modules.keys().filter(|module| reaches(&modules, module, module)).collect();
+
+        let circle = modules_on_circles(&root, Path::new(""));
         assert!(circle.is_empty(), "these modules of {name} import each other: {circle:?}");
     }
+}
+
+#[test]
+fn a_circle_of_nested_modules_is_found() {
+    let root = tempfile::tempdir().expect("a directory");
+    std::fs::create_dir_all(root.path().join("slot/owner")).expect("a directory");
+    for (file, text) in [
+        ("slot.rs", ""),
+        ("slot/lease.rs", "use super::owner::Owner;"),
+        ("slot/owner.rs", ""),
+        ("slot/owner/choice.rs", "use crate::slot::set::Set;"),
+        ("slot/set.rs", "use super::owner::{Owner, Role};"),
+    ] {
+        std::fs::write(root.path().join(file), text).expect("a file");
+    }
+
+    let circle = modules_on_circles(root.path(), Path::new(""));
+    assert_eq!(circle, [Path::new("slot/owner"), Path::new("slot/set")]);
 }
 
 #[test]
