@@ -130,6 +130,12 @@ impl OwnedSlot<'_> {
 
     /// Serves the parked requests, in order.
     pub(super) fn serve_parked(&mut self, cx: &mut SlotContext<'_>) {
+        // Like a request that arrives now, they wait while this node may not serve. It requires no replicas then, so it
+        // would acknowledge a duplicate that has lost them.
+        if cx.node.cluster.required_replicas() == 0 {
+            return;
+        }
+
         for request in unpark(self.id, cx.node) {
             self.handle_request(request, cx);
         }

@@ -59,6 +59,32 @@ fn without_an_agreed_membership_a_late_response_to_a_claim_ends_the_wait_for_val
     assert_eq!(lock_holder(mesh.request(third, read())), Some("a".into()));
 }
 
+/// A slot that waits for its values looks at its parked requests again and again.
+#[test]
+fn an_owner_that_may_not_serve_acknowledges_no_duplicate_that_has_lost_its_replicas() {
+    let (mut mesh, [first, second, mut rest @ ..]) = five_nodes_with_lock();
+    run_without(&mut mesh, &[first, second], 6_000);
+    rest.sort_by_key(|node| mesh.machines[node].ownership().owns(alice().slot(SLOTS)));
+    let [requester, _, owner] = rest;
+
+    let idempotent = || {
+        let key = Some("k".into());
+        RequestKind::Operation(OperationBody::Publish { message: Arc::default(), key })
+    };
+    let acknowledged = mesh.request(requester, idempotent());
+    assert!(matches!(acknowledged, Reply::Published { copies: 2, .. }), "{acknowledged:?}");
+
+    // The requester hasn't noticed yet that the owner is alone.
+    let alone = ClusterState { serving: Serving::No, ..mesh.cluster_state(&[owner], &[]) };
+    mesh.set_cluster_state(&[owner], &alone);
+    let duplicate = mesh.start_request(requester, alice(), idempotent());
+    mesh.run(1_000);
+    assert_eq!(mesh.replies.get(&duplicate), None);
+
+    run_without(&mut mesh, &[first, second], 2_000);
+    assert_eq!(mesh.replies.get(&duplicate), Some(&acknowledged));
+}
+
 /// A seed is absent if it is not in the view.
 #[test]
 fn a_majority_that_has_restarted_waits_for_its_absent_seeds() {
