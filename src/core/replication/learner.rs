@@ -39,7 +39,7 @@ impl Learner {
         // With an agreed membership, such a side has no majority. And a wait for a node that died before the first
         // agreement would need an operator.
         let is_relevant = cluster.memberships.is_none() && !is_disabled(Rule::RememberMembers);
-        if !is_relevant || !cluster.is_newcomer(me) {
+        if !is_relevant || !cluster.is_newcomer(me) || self.is_reported {
             return;
         }
 
@@ -65,7 +65,9 @@ impl Learner {
     }
 
     /// Returns true, once, when this joining node has caught up with every member of the view.
-    pub(crate) fn check_caught_up(&mut self, me: Incarnation, cluster: &ClusterState) -> bool {
+    pub(crate) fn check_caught_up<A: Replicated>(&mut self, node: &Node<A>) -> bool {
+        let (me, cluster) = (node.me, &node.cluster);
+
         // It must catch up again before it returns from standby.
         if cluster.view.contains(me) && !cluster.is_joining(me) {
             self.caught_up_with.clear();
@@ -74,7 +76,16 @@ impl Learner {
         let may_join = cluster.is_newcomer(me)
             && !cluster.view.is_empty()
             && !self.is_catching_up(me, cluster);
-        may_join && !std::mem::replace(&mut self.is_reported, true)
+        if !may_join || std::mem::replace(&mut self.is_reported, true) {
+            return false;
+        }
+
+        // An owner sends its replica sets before it confirms. So if none has come, the cluster has no registered data.
+        let has_confirmed = |member: &NodeId| self.caught_up_with.contains(&member.incarnation);
+        if !node.registry.is_active() && self.earlier_members.iter().any(has_confirmed) {
+            self.forget_earlier_members();
+        }
+        true
     }
 
     /// Whether this node is a learner, and some member hasn't confirmed that it has caught up.
@@ -167,15 +178,15 @@ impl LearnerNotices {
     }
 }
 
-/// Whether a learner has got the replica sets from this node, if it needs them. Its claim needs a majority that
-/// knows them, and this node sends none after it has lost a slot. That slot would then wait for every missing member.
+/// Whether a learner has got the replica sets of this node, if there are any. A learner without sets takes the cluster
+/// for one without registered data. And with an agreed membership, its claim needs a majority that knows the sets: this
+/// node sends none after it has lost a slot, which would then wait for every missing member.
 fn knows_sets<A: Replicated>(
     learner: Incarnation,
     registrations: &Registrations,
     node: &Node<A>,
 ) -> bool {
-    let needs_sets = node.cluster.memberships.is_some() && node.registry.has_batches();
-    !needs_sets || registrations.last_registered_by(learner) > 0
+    !node.registry.has_batches() || registrations.last_registered_by(learner) > 0
 }
 
 /// Whether a learner is a full replica of all slots of this node that it will own or follow.

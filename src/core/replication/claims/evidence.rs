@@ -44,9 +44,9 @@ pub(crate) struct Evidence {
 pub(crate) struct Situation {
     /// Whether an operator has accepted any loss.
     pub(crate) is_forced: bool,
-    /// Whether a slot without a known set may be new. It can't be if this node found members when it joined, and has
-    /// heard from none of them.
-    pub(crate) may_be_new: bool,
+    /// The members that this node found when it joined, if it has heard from none of them. A slot without a known set
+    /// may then not be new.
+    pub(crate) unheard_members: Vec<NodeId>,
     /// How long this claim has waited. An earlier owner may have waited longer for a slot.
     pub(crate) waited_ms: u64,
     /// The acceptors whose data is still arriving.
@@ -126,8 +126,8 @@ impl Evidence {
     ) -> Verdict {
         let Node { cluster, registry, .. } = node;
         let set = registry.get(slot).map(|known| &*known.set);
-        let has_latest =
-            (set.is_some() || situation.may_be_new) && self.has_latest(slot, registry, cluster);
+        let unheard_members = if set.is_none() { &situation.unheard_members[..] } else { &[] };
+        let has_latest = unheard_members.is_empty() && self.has_latest(slot, registry, cluster);
 
         let waited_ms = registry.waited_ms(slot, now).max(situation.waited_ms);
         let is_sending =
@@ -155,6 +155,9 @@ impl Evidence {
         let loss = self.loss(slot, has_latest, registry, now);
 
         let mut missing = self.replicas_with_missing_data(set, has_latest, registry, cluster);
+        if missing.is_empty() {
+            missing.extend(unheard_members.iter().take(MISSING_MAX).cloned());
+        }
         if situation.is_forced || !are_still_missing(&mut missing, cluster) {
             missing.clear();
         }

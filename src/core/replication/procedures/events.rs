@@ -129,7 +129,7 @@ impl<A: Application> Replication<A> {
     fn check_caught_up(&mut self, cx: &mut Context<'_, A>) {
         // A node that is recalling confirms no replica set, not even to its own claim. The owners repeat their notices.
         let Node { me, cluster, .. } = &*cx.node;
-        if !self.voter.awaits_response(*me, cluster) && self.learner.check_caught_up(*me, cluster) {
+        if !self.voter.awaits_response(*me, cluster) && self.learner.check_caught_up(cx.node) {
             A::on_node(NodeEvent::CaughtUp, cx);
         }
     }

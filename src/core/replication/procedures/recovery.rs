@@ -49,7 +49,7 @@ impl<A: Application> Replication<A> {
         let waits_since = node.has_half_since.map(|since| since.max(won_at));
         let situation = Situation {
             is_forced: force || is_disabled(Rule::WaitForLatestData),
-            may_be_new: self.learner.earlier_members().is_empty(),
+            unheard_members: self.learner.earlier_members().to_vec(),
             waited_ms: waits_since.map_or(0, |since| now.since(since)),
             senders: claim.senders(now),
             misses_node: !node.cluster.absent.is_empty()

@@ -162,10 +162,55 @@ fn nodes_that_are_cut_off_while_they_join_take_no_slot_for_new() {
 }
 
 #[test]
-fn the_wait_for_members_that_vanished_during_a_join_ends() {
+fn the_wait_for_members_that_vanished_during_a_join_ends_and_is_reported() {
     let (mut mesh, members, [first, _]) = cut_off_while_joining();
     resume_without(&mut mesh, &members);
     assert_eq!(is_granted(mesh.request(first, lock("b"))), Ok(true));
+
+    let MissingValues { waiting, abandoned, nodes } = missing_values(&mesh);
+    assert!(waiting == 0 && abandoned > 0, "{waiting} wait, and {abandoned} are abandoned");
+    assert_eq!(nodes.len(), members.len());
+}
+
+/// With `partition = "serve"`: a cluster of one node, and two nodes that have begun to join it.
+fn one_member_and_two_learners(has_values: bool) -> (Mesh, Incarnation, [Incarnation; 2]) {
+    let mut mesh = Mesh::with_copies(1);
+    let [member, learners @ ..] = [1, 2, 3].map(Incarnation);
+    mesh.machines = [1, 2, 3]
+        .map(|it| (Incarnation(it), StateMachine::new(Incarnation(it), SETTINGS, 9)))
+        .into();
+    mesh.set_view(&[member]);
+    mesh.run(1_000);
+    if has_values {
+        assert_eq!(is_granted(mesh.request(member, lock("a"))), Ok(true));
+    }
+
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Register { .. });
+    mesh.copies = 2;
+    mesh.set_view_on(&[1, 2, 3].map(Incarnation), &[member], &learners);
+    mesh.run(2_000);
+    (mesh, member, learners)
+}
+
+#[test]
+fn nodes_that_have_caught_up_with_a_cluster_without_values_do_not_wait_for_it() {
+    let (mut mesh, member, learners) = one_member_and_two_learners(false);
+    assert!(learners.iter().all(|it| mesh.caught_up.contains(it)));
+
+    mesh.drop_if = |_| false;
+    mesh.machines.remove(&member);
+    run_without(&mut mesh, &[member], 6_000);
+    assert_eq!(is_granted(mesh.request(learners[0], lock("a"))), Ok(true));
+}
+
+#[test]
+fn a_learner_has_not_caught_up_before_it_knows_the_replica_sets() {
+    let (mut mesh, _, learners) = one_member_and_two_learners(true);
+    assert!(mesh.caught_up.is_empty());
+
+    mesh.drop_if = |_| false;
+    mesh.run(3_000);
+    assert!(learners.iter().all(|it| mesh.caught_up.contains(it)));
 }
 
 /// With `partition = "serve"`.
