@@ -55,9 +55,6 @@ impl<A: Application> Replication<A> {
             misses_node: !node.cluster.absent.is_empty()
                 || node.departures.has_lost_any(&node.cluster),
         };
-        if situation.is_forced || node.may_abandon_replicas(situation.waited_ms) {
-            self.learner.forget_earlier_members();
-        }
 
         claim.decide(|slot, evidence| {
             // The slot may have been lost, or won again by a later claim.
@@ -77,6 +74,12 @@ impl<A: Application> Replication<A> {
                 }
             }
         });
+
+        // The slots of other claims must report those members, too, when their own wait ends.
+        let has_given_up = situation.is_forced || node.may_abandon_replicas(situation.waited_ms);
+        if has_given_up && self.claims.iter().all(|claim| claim.undecided().is_empty()) {
+            self.learner.forget_earlier_members();
+        }
     }
 
     /// Forces an unclean failover of all slots that wait for missing replicas, and stops reporting earlier ones.

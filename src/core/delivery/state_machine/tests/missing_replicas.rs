@@ -163,13 +163,17 @@ fn nodes_that_are_cut_off_while_they_join_take_no_slot_for_new() {
 
 #[test]
 fn the_wait_for_members_that_vanished_during_a_join_ends_and_is_reported() {
-    let (mut mesh, members, [first, _]) = cut_off_while_joining();
+    let (mut mesh, members, learners @ [first, second]) = cut_off_while_joining();
+
+    // They lose the members one by one, and so make several claims.
+    mesh.set_view_on(&learners, &[members[0], first, second], &[]);
+    mesh.run(2_000);
     resume_without(&mut mesh, &members);
     assert_eq!(is_granted(mesh.request(first, lock("b"))), Ok(true));
 
-    let MissingValues { waiting, abandoned, nodes } = missing_values(&mesh);
-    assert!(waiting == 0 && abandoned > 0, "{waiting} wait, and {abandoned} are abandoned");
-    assert_eq!(nodes.len(), members.len());
+    let reports = learners.map(|node| mesh.machines[&node].status().missing_values);
+    assert_eq!(reports.iter().map(|it| it.abandoned).sum::<u32>(), u32::from(SLOTS));
+    assert!(reports.iter().all(|it| it.waiting == 0 && it.nodes.len() == 3), "{reports:?}");
 }
 
 /// With `partition = "serve"`: a cluster of one node, and two nodes that have begun to join it.
