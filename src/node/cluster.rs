@@ -247,5 +247,6 @@ fn standalone_cluster_state(id: &NodeId, config: &Config) -> ClusterState {
         is_minority: false,
         protocol_version: PROTOCOL_MAX,
         absent: Vec::new(),
+        earlier_members: Vec::new(),
     }
 }

@@ -9,6 +9,7 @@ use orbweb_delivery::event::{
     Action, Event, OutgoingFrame, Reply, Request, RequestId, RequestKind, TICK_MS,
 };
 use orbweb_delivery::state_machine::StateMachine;
+use orbweb_members::earlier::EarlierMembers;
 use orbweb_members::quorum::Quorum;
 use orbweb_members::serving::Serving;
 use orbweb_members::stall::StallDetector;
@@ -50,6 +51,7 @@ pub(super) struct Node {
     pub(super) membership: NodeQuorum,
     /// Whether it was given a seed.
     pub(super) seeded: bool,
+    earlier: EarlierMembers,
     pub(super) serving: Option<Serving>,
     pub(super) ticks: u64,
     /// Events that are queued while the node is paused.
@@ -133,6 +135,7 @@ impl World {
             members,
             membership: NodeQuorum::new(quorum),
             seeded: !first || self.config.partitions,
+            earlier: EarlierMembers::default(),
             serving: None,
             ticks: 0,
             paused: None,
@@ -260,6 +263,12 @@ impl World {
         state.memberships = memberships;
         state.is_minority = verdict.is_minority;
         state.absent = absent;
+
+        let earlier = &mut self.nodes.get_mut(&node_id).expect("it was found above").earlier;
+        if state.is_newcomer(node_id) {
+            earlier.observe(&state.view, state.joining.iter().map(|it| it.id.incarnation));
+        }
+        state.earlier_members = earlier.members().to_vec();
         self.dispatch(node_id, Event::ClusterState(cluster))
     }
 

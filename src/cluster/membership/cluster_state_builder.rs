@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::metadata::MemberState;
-use super::snapshot::Snapshot;
+use super::snapshot::{LiveMember, Snapshot};
 use super::standby::Impairment;
+use orbweb_members::earlier::EarlierMembers;
 use orbweb_members::placement::{Placement, Ring};
 use orbweb_members::serving::Serving;
 use orbweb_members::state::ClusterState;
@@ -54,7 +55,7 @@ impl PlacementCache {
     }
 }
 
-/// Builds the cluster state for a snapshot, without `names`.
+/// Builds the cluster state for a snapshot, without `names` and `earlier_members`.
 fn build_cluster_state(
     snapshot: &Snapshot,
     slots: u16,
@@ -80,6 +81,7 @@ fn build_cluster_state(
     ClusterState {
         protocol_version: snapshot.lowest_version.version,
         names: BTreeMap::new(),
+        earlier_members: Vec::new(),
         memberships: quorum.majority_sets(),
         is_minority: quorum.is_minority,
         absent: snapshot
@@ -115,17 +117,30 @@ pub struct ClusterStateBuilder {
     last: Option<Arc<ClusterState>>,
     /// Since when this joining node has known that there are members that it has not discovered.
     incomplete_since: Option<Millis>,
+    earlier: EarlierMembers,
 }
 
 impl ClusterStateBuilder {
     /// Creates a builder that hasn't observed a snapshot yet.
     pub fn new(slots: u16) -> Self {
-        Self { slots, cache: PlacementCache::default(), last: None, incomplete_since: None }
+        Self {
+            slots,
+            cache: PlacementCache::default(),
+            last: None,
+            incomplete_since: None,
+            earlier: EarlierMembers::default(),
+        }
     }
 
     /// Returns the cluster state if it differs from the last one. Call this with each new snapshot and about every 100
     /// ms, because a joining node waits only so long for members.
     pub fn observe(&mut self, snapshot: &Snapshot, now: Millis) -> Option<Arc<ClusterState>> {
+        // The state machines may never get a state with these members.
+        if snapshot.me().is_some_and(is_new) {
+            let joining = snapshot.members.iter().filter(|member| is_new(member));
+            self.earlier.observe(&snapshot.view, joining.map(|member| member.id.incarnation));
+        }
+
         if self.must_wait_for_members(snapshot, now) {
             return None;
         }
@@ -135,7 +150,8 @@ impl ClusterStateBuilder {
         }
         // Most calls return above, so they don't clone the names of hundreds of nodes.
         let names = restored(snapshot).map(|id| (id.incarnation, id.name.clone()));
-        let state = Arc::new(ClusterState { names: names.collect(), ..state });
+        let earlier_members = self.earlier.members().to_vec();
+        let state = Arc::new(ClusterState { names: names.collect(), earlier_members, ..state });
         self.last = Some(state.clone());
         Some(state)
     }
@@ -145,7 +161,7 @@ impl ClusterStateBuilder {
     /// Whether this node is joining and must wait, because a member is recovering, too old or undiscovered.
     /// Otherwise the node would catch up with only the known members, turn `up`, and take the slots of the rest.
     fn must_wait_for_members(&mut self, snapshot: &Snapshot, now: Millis) -> bool {
-        let is_joining = snapshot.me().is_some_and(|me| me.metadata.state <= MemberState::Joining);
+        let is_joining = snapshot.me().is_some_and(is_new);
         if is_joining && (snapshot.has_recovering() || !snapshot.lowest_version.is_supported) {
             return true;
         }
@@ -157,6 +173,11 @@ impl ClusterStateBuilder {
             DISCOVERY_TIMEOUT_MS.max(DISCOVERY_ROUNDS_MIN * snapshot.gossip_interval_ms);
         now.since(*self.incomplete_since.get_or_insert(now)) < timeout_ms
     }
+}
+
+/// Whether a node hasn't been `up` yet.
+fn is_new(member: &LiveMember) -> bool {
+    member.metadata.state <= MemberState::Joining
 }
 
 /// Equal views have equal placements, and equal live nodes have equal names and zones, so those needn't be compared.
@@ -235,6 +256,24 @@ mod tests {
                 && cluster_state.joining.is_empty()
                 && cluster_state.planned.slot_count_of(c) == 0
         );
+    }
+
+    #[test]
+    fn the_first_state_names_the_members_that_were_lost_while_the_node_waited() {
+        use MemberState::{Joining, Recovering, Up};
+        let mut builder = new_builder();
+        let waiting = [("a", Joining), ("b", Joining), ("c", Up), ("d", Recovering)];
+        assert!(builder.observe(&snapshot_with_states(&waiting), Millis(0)).is_none());
+
+        // The other joining node has bootstrapped first.
+        let cut_off = snapshot_with_states(&[("a", Joining), ("b", Up)]);
+        let first = builder.observe(&cut_off, Millis(1_000)).unwrap();
+        let names: Vec<_> = first.earlier_members.iter().map(|it| it.name.as_str()).collect();
+        assert_eq!(names, ["c"]);
+
+        let joined = snapshot_with_states(&[("a", Up), ("b", Up), ("e", Up)]);
+        let later = builder.observe(&joined, Millis(2_000)).unwrap();
+        assert_eq!(later.earlier_members, first.earlier_members);
     }
 
     #[test]

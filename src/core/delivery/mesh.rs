@@ -194,6 +194,7 @@ impl Mesh {
         ClusterState {
             names: live.iter().map(|node| (*node, name(*node))).collect(),
             absent: absent.map(|seed| name(*seed).to_string()).collect(),
+            earlier_members: Vec::new(),
             view,
             placement,
             planned,

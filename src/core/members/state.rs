@@ -10,7 +10,7 @@ use crate::placement::Placement;
 use crate::serving::Serving;
 use crate::view::{Member, NameHash, View};
 use crate::zones::Zones;
-use orbweb_primitives::ids::{Incarnation, NodeName, Slot};
+use orbweb_primitives::ids::{Incarnation, NodeId, NodeName, Slot};
 
 /// Minimum number of nodes that an owner asks to confirm its ownership of a slot: one more than must respond.
 const GRANTORS_MIN: usize = 2;
@@ -50,6 +50,8 @@ pub struct ClusterState {
     /// Nodes that may have the values of a slot whose replica set no node knows: the members on this node's disk that it
     /// hasn't seen since, and with `partition = "majority"` but without `bootstrap_expect`, the missing seeds.
     pub absent: Vec<String>,
+    /// The [members that this node found](crate::earlier) when it joined. They may be gone.
+    pub earlier_members: Vec<NodeId>,
 }
 
 impl ClusterState {

@@ -26,29 +26,21 @@ pub(crate) struct Learner {
     /// The members that this node found when it joined, until one of them has responded to a claim. They may have the
     /// only replicas of the cluster's registered data.
     earlier_members: Vec<NodeId>,
-    /// The nodes that have joined together with this one. They may know as little as it does.
-    fellow_learners: BTreeSet<Incarnation>,
+    /// Whether the wait for those members is over.
+    has_forgotten: bool,
     /// Whether this node was told that it may join.
     is_reported: bool,
 }
 
 impl Learner {
-    /// Records the members that this node sees while it joins. A partition may hide them before they have sent a replica
-    /// set, and the learners on this side then bootstrap.
-    pub(crate) fn record_members(&mut self, me: Incarnation, cluster: &ClusterState) {
-        // With an agreed membership, such a side has no majority. And a wait for a node that died before the first
-        // agreement would need an operator.
+    /// Records the members that membership has found during the join.
+    pub(crate) fn record_members(&mut self, cluster: &ClusterState) {
+        // With an agreed membership, joining nodes that are cut off have no majority. And a wait for a node that died
+        // before the first agreement would need an operator.
         let is_relevant = cluster.memberships.is_none() && !is_disabled(Rule::RememberMembers);
-        if !is_relevant || !cluster.is_newcomer(me) || self.is_reported {
-            return;
-        }
-
-        let learners = cluster.live.iter().filter(|node| cluster.is_newcomer(**node));
-        self.fellow_learners.extend(learners);
-
-        for member in cluster.view.members() {
-            if !self.fellow_learners.contains(&member.id.incarnation) {
-                self.add_earlier_member(&member.id);
+        if is_relevant && !self.has_forgotten {
+            for member in &cluster.earlier_members {
+                self.add_earlier_member(member);
             }
         }
     }
@@ -137,6 +129,7 @@ impl Learner {
     /// Stops waiting for those nodes.
     pub(crate) fn forget_earlier_members(&mut self) {
         self.earlier_members.clear();
+        self.has_forgotten = true;
     }
 }
 

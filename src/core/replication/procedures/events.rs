@@ -71,7 +71,7 @@ impl<A: Application> Replication<A> {
         let arrived: Vec<Incarnation> = arrived.collect();
         cx.node.departures.record_arrivals(&arrived, after, cx.now);
         cx.node.departures.record_replication_factor(before.copies, after.copies, cx.now);
-        self.learner.record_members(cx.node.me, after);
+        self.learner.record_members(after);
 
         // A node that was unreachable may own the same slots.
         let owned = self.slots.iter().filter(|slot| slot.owner().is_some()).map(|slot| slot.id);

@@ -118,6 +118,18 @@ fn restarted_nodes_that_got_only_some_replica_sets_take_no_other_slot_for_new() 
     assert_eq!(lock_holder(mesh.request(rest[0], read())), Some("a".into()));
 }
 
+/// Gives joining nodes a state with this view, and the members that they have found so far.
+fn set_joining(
+    mesh: &mut Mesh,
+    learners: &[Incarnation],
+    members: &[Incarnation],
+    found: &[Incarnation],
+) {
+    let earlier_members = view(found).members().iter().map(|it| it.id.clone()).collect();
+    let state = ClusterState { earlier_members, ..mesh.cluster_state(members, learners) };
+    mesh.set_cluster_state(learners, &state);
+}
+
 /// With `partition = "serve"`: two nodes restart. They see the others as members, but get no frame from them.
 /// Returns the members, and the joining nodes.
 fn cut_off_while_joining() -> (Mesh, [Incarnation; 3], [Incarnation; 2]) {
@@ -130,7 +142,7 @@ fn cut_off_while_joining() -> (Mesh, [Incarnation; 3], [Incarnation; 2]) {
     let (members, learners) = ([owner, follower, third], rest.map(|node| restart(&mut mesh, node)));
     mesh.partitioned = members.into();
     mesh.set_view(&members);
-    mesh.set_view_on(&learners, &members, &learners);
+    set_joining(&mut mesh, &learners, &members, &members);
     (mesh, members, learners)
 }
 
@@ -191,7 +203,8 @@ fn one_member_and_two_learners(has_values: bool) -> (Mesh, Incarnation, [Incarna
 
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Register { .. });
     mesh.copies = 2;
-    mesh.set_view_on(&[1, 2, 3].map(Incarnation), &[member], &learners);
+    set_joining(&mut mesh, &learners, &[member], &[member]);
+    mesh.set_view_on(&[member], &[member], &learners);
     mesh.run(2_000);
     (mesh, member, learners)
 }
@@ -225,9 +238,9 @@ fn a_new_node_does_not_wait_for_one_member_that_dies_while_it_joins() {
     let owner = restart(&mut mesh, owner);
 
     // It discovers the members one by one.
-    mesh.set_view_on(&[owner], &[dead], &[owner]);
+    set_joining(&mut mesh, &[owner], &[dead], &[dead]);
     mesh.machines.remove(&dead);
-    mesh.set_view_on(&[owner], &rest, &[owner]);
+    set_joining(&mut mesh, &[owner], &rest, &[&rest[..], &[dead]].concat());
 
     run_without(&mut mesh, &[dead], 6_000);
     assert_eq!(is_granted(mesh.request(owner, lock("a"))), Ok(true));
