@@ -135,7 +135,7 @@ impl ClusterStateBuilder {
     /// Returns the cluster state if it differs from the last one. Call this with each new snapshot and about every 100
     /// ms, because a joining node waits only so long for members.
     pub fn observe(&mut self, snapshot: &Snapshot, now: Millis) -> Option<Arc<ClusterState>> {
-        // The state machines may never get a state with these members.
+        // This comes before the wait for members: a member that vanishes during that wait is in no state.
         if snapshot.me().is_some_and(is_new) {
             let joining = snapshot.members.iter().filter(|member| is_new(member));
             self.earlier.observe(&snapshot.view, joining.map(|member| member.id.incarnation));

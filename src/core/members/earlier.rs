@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::view::View;
 use orbweb_primitives::ids::{Incarnation, NodeId};
 
-/// What a node has seen of the other nodes while it was joining.
+/// Collects the earlier members from the views that a node sees while it joins.
 #[derive(Debug, Default)]
 pub struct EarlierMembers {
     members: Vec<NodeId>,

@@ -2,7 +2,7 @@
 //! Nothing here knows about other slots, and only `slot/replica.rs` can modify the data. `slot/replicated.rs` and
 //! `slot/application.rs` connect it to the replication protocol.
 //!
-//! A file has either a part of the state, which knows no other, or the methods of these two handles for one topic.
+//! Each other file has a part of the state, or the methods of `OwnedSlot` or `FollowedSlot` for one topic.
 pub(crate) mod application;
 mod changes;
 mod channel_members;

@@ -44,8 +44,8 @@ pub(crate) struct Evidence {
 pub(crate) struct Situation {
     /// Whether an operator has accepted any loss.
     pub(crate) is_forced: bool,
-    /// The members that this node found when it joined, if it has heard from none of them. A slot without a known set
-    /// may then not be new.
+    /// The members that this node found when it joined, if it has heard from none of them. They may have the data of
+    /// any slot whose set is unknown.
     pub(crate) unheard_members: Vec<NodeId>,
     /// How long this claim has waited. An earlier owner may have waited longer for a slot.
     pub(crate) waited_ms: u64,

@@ -1,4 +1,4 @@
-//! What an owner may do with its registered data now. That follows from its replica set, its log and the registry.
+//! Decides whether an owner may serve its registered data now, from its replica set, its log and the registry.
 use super::owner::OwnerState;
 use super::replica_set::Recovery;
 use super::set_choice::satisfies_zones;

@@ -130,8 +130,8 @@ impl OwnedSlot<'_> {
 
     /// Serves the parked requests, in order.
     pub(super) fn serve_parked(&mut self, cx: &mut SlotContext<'_>) {
-        // Like a request that arrives now, they wait while this node may not serve. It requires no replicas then, so it
-        // would acknowledge a duplicate that has lost them.
+        // Parked requests wait while this node may not serve, as new ones do. Otherwise it would acknowledge the retry of
+        // a write that has too few replicas left.
         if cx.node.cluster.required_replicas() == 0 {
             return;
         }
