@@ -29,6 +29,8 @@ pub(crate) enum Scenario {
     Join,
     /// Whole nodes: five nodes join at once.
     JoinFive,
+    /// Whole nodes: two nodes are cut off while they join.
+    CutOffJoin,
     /// Whole nodes: fifty nodes start at once, and owners lose power.
     Fifty,
     /// Whole nodes: all clients are disconnected at once, and reconnect.
@@ -129,7 +131,7 @@ impl Scenario {
     /// The scenarios that run one component of each node.
     pub(crate) const COMPONENT: [Self; 2] = [Self::Closings, Self::Bus];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE_NODE: [Self; 54] = [
+    pub(crate) const WHOLE_NODE: [Self; 55] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -138,6 +140,7 @@ impl Scenario {
         Self::KillLeaving,
         Self::Join,
         Self::JoinFive,
+        Self::CutOffJoin,
         Self::ReconnectStorm,
         Self::SlowClients,
         Self::IsolateOne,
@@ -213,6 +216,7 @@ impl Scenario {
         matches!(
             self,
             Self::IsolateOne
+                | Self::CutOffJoin
                 | Self::Blips
                 | Self::Freezes
                 | Self::OneWay

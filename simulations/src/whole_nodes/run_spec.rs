@@ -33,6 +33,13 @@ impl RunSpec {
         let generated = Setup::generate(self.seed);
         let generated = match self.scenario {
             Scenario::Fifty => generated.resized(Some(50), Some(50)),
+            Scenario::CutOffJoin => Setup {
+                // The two nodes that are cut off must be enough to serve.
+                copies: 2,
+                partition: Partition::Serve,
+                ..if self.seed.is_multiple_of(2) { generated.with_disks() } else { generated }
+                    .with_redis_port()
+            },
             Scenario::HotChannel => generated.in_one_channel(),
             Scenario::SlowClients => generated.with_large_publications(),
             Scenario::NarrowLinks => generated.with_large_histories(),
