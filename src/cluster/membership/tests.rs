@@ -92,13 +92,19 @@ async fn a_killed_node_is_out_of_every_view_in_time() {
     mesh.start_all("abcde");
     mesh.wait_for_view("abcde").await;
     sleep(Duration::from_secs(20)).await;
+    let killed_at = Instant::now();
     mesh.kill('c');
     let elapsed = mesh.wait_for_view("abde").await;
-    assert!(elapsed < Duration::from_millis(1_500), "took {elapsed:?}");
     assert!(
         elapsed >= Duration::from_millis(200),
         "the suspicion timeout was skipped: {elapsed:?}"
     );
+
+    // It may drop out of the view before this node's own detector has declared it dead.
+    mesh.wait_for('a', |snapshot| members(snapshot) == "abde").await;
+    let elapsed = killed_at.elapsed();
+    assert!(elapsed < Duration::from_millis(1_500), "took {elapsed:?}");
+
     let target = mesh.snapshot('a').dial_targets.into_iter().find(|t| t.address == address_of('c'));
     assert_eq!(target.map(|t| t.id), Some(None), "its address is retried");
 }
