@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Formatter};
 use std::sync::Arc;
 
-use orbweb_members::earlier::EarlierMembers;
 use orbweb_members::placement::Ring;
 use orbweb_members::quorum::{
     NameHash, Names, Observation, Peer, Phase, Quorum, QuorumState, Verdict,
@@ -32,7 +31,6 @@ pub(crate) struct Gossip {
     peers: BTreeMap<NodeName, (Heartbeat, Millis)>,
     /// After this silence, a peer counts as dead.
     timeout_ms: u64,
-    earlier: EarlierMembers,
     /// What the last cluster state was built from.
     last: (Vec<(Incarnation, Phase)>, Verdict),
 }
@@ -40,14 +38,7 @@ pub(crate) struct Gossip {
 impl Gossip {
     pub(crate) fn new(id: NodeId, zone: Option<Arc<str>>, quorum: Quorum, timeout_ms: u64) -> Self {
         let own = Heartbeat { id, zone, phase: Phase::Joining, state: quorum.state() };
-        Self {
-            own,
-            quorum,
-            peers: BTreeMap::new(),
-            timeout_ms,
-            earlier: EarlierMembers::default(),
-            last: Default::default(),
-        }
+        Self { own, quorum, peers: BTreeMap::new(), timeout_ms, last: Default::default() }
     }
 
     pub(crate) fn receive(&mut self, heartbeat: Heartbeat, now: Millis) {
@@ -84,10 +75,6 @@ impl Gossip {
         let live: Vec<&Heartbeat> =
             peers.map(|(heartbeat, _)| heartbeat).chain([&self.own]).collect();
         let view = View::new(members(&live, Phase::Up));
-        if self.own.phase == Phase::Joining {
-            let joining = live.iter().filter(|it| it.phase == Phase::Joining);
-            self.earlier.observe(&view, joining.map(|it| it.id.incarnation));
-        }
 
         let as_peers = Vec::from_iter(live.iter().map(|it| Peer {
             id: &it.id,
@@ -106,8 +93,7 @@ impl Gossip {
         let verdict = self.quorum.observe(now, observation);
 
         let current = (live.iter().map(|it| (it.id.incarnation, it.phase)).collect(), verdict);
-        let state = (current != self.last)
-            .then(|| cluster_state(&live, view, &current.1, &self.earlier, config));
+        let state = (current != self.last).then(|| cluster_state(&live, view, &current.1, config));
         self.last = current;
         self.own.state = self.quorum.state();
         state
@@ -140,7 +126,6 @@ fn cluster_state(
     live: &[&Heartbeat],
     view: View,
     verdict: &Verdict,
-    earlier: &EarlierMembers,
     config: &Config,
 ) -> ClusterState {
     let joining = members(live, Phase::Joining);
@@ -161,7 +146,7 @@ fn cluster_state(
         memberships: verdict.majority_sets(),
         is_minority: verdict.is_minority,
         absent: verdict.unseen.iter().map(NodeName::to_string).collect(),
-        earlier_members: earlier.members().to_vec(),
+        earlier_members: verdict.earlier_members.clone(),
         zones,
         view,
     }

@@ -153,6 +153,10 @@ impl Host {
     }
 
     pub(crate) fn tick(&mut self, config: &Config, now: Millis) -> Output {
+        if self.replication.has_forgotten_earlier_members() {
+            self.gossip.quorum.forget_earlier_members();
+        }
+
         let cluster = self.gossip.observe(config, now);
         self.step(now, |replication, cx| {
             cx.node.app.waiting.retain(|_, requests| {

@@ -41,7 +41,7 @@ pub(crate) enum Event {
 
 pub(crate) enum NodeEvent {
     Tick,
-    Heartbeat(Heartbeat),
+    Heartbeat(Box<Heartbeat>),
     Message(Incarnation, Box<MessageOf<Server>>),
     Synced,
     Request(Slot, Operation),
@@ -289,7 +289,7 @@ impl World {
                 self.finish_tick(node, run)
             }
             NodeEvent::Heartbeat(heartbeat) => {
-                self.receive_heartbeat(node, heartbeat);
+                self.receive_heartbeat(node, *heartbeat);
                 Ok(())
             }
             NodeEvent::Request(slot, operation) => self.request(node, slot, operation),
@@ -333,7 +333,10 @@ impl World {
             if let Some(at) =
                 self.network.arrival((node, index_of(peer)), None, 0, self.now, &mut self.rng)
             {
-                self.schedule(at, Event::Node(peer, NodeEvent::Heartbeat(heartbeat.clone())));
+                self.schedule(
+                    at,
+                    Event::Node(peer, NodeEvent::Heartbeat(heartbeat.clone().into())),
+                );
             }
         }
         self.schedule(self.now + TICK_MS, Event::Node(run, NodeEvent::Tick));

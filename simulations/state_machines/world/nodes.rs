@@ -9,7 +9,6 @@ use orbweb_delivery::event::{
     Action, Event, OutgoingFrame, Reply, Request, RequestId, RequestKind, TICK_MS,
 };
 use orbweb_delivery::state_machine::StateMachine;
-use orbweb_members::earlier::EarlierMembers;
 use orbweb_members::quorum::Quorum;
 use orbweb_members::serving::Serving;
 use orbweb_members::stall::StallDetector;
@@ -51,7 +50,6 @@ pub(super) struct Node {
     pub(super) membership: NodeQuorum,
     /// Whether it was given a seed.
     pub(super) seeded: bool,
-    earlier: EarlierMembers,
     pub(super) serving: Option<Serving>,
     pub(super) ticks: u64,
     /// Events that are queued while the node is paused.
@@ -135,7 +133,6 @@ impl World {
             members,
             membership: NodeQuorum::new(quorum),
             seeded: !first || self.config.partitions,
-            earlier: EarlierMembers::default(),
             serving: None,
             ticks: 0,
             paused: None,
@@ -253,7 +250,8 @@ impl World {
         let is_current = node.serving == Some(verdict.serving)
             && current.is_minority == verdict.is_minority
             && current.memberships == memberships
-            && current.absent == absent;
+            && current.absent == absent
+            && current.earlier_members == verdict.earlier_members;
         if !changed && is_current {
             return Ok(());
         }
@@ -263,12 +261,7 @@ impl World {
         state.memberships = memberships;
         state.is_minority = verdict.is_minority;
         state.absent = absent;
-
-        let earlier = &mut self.nodes.get_mut(&node_id).expect("it was found above").earlier;
-        if state.is_newcomer(node_id) {
-            earlier.observe(&state.view, state.joining.iter().map(|it| it.id.incarnation));
-        }
-        state.earlier_members = earlier.members().to_vec();
+        state.earlier_members.clone_from(&verdict.earlier_members);
         self.dispatch(node_id, Event::ClusterState(cluster))
     }
 

@@ -146,6 +146,9 @@ impl World {
         let Some(node) = self.nodes.get_mut(&me) else { return };
         let NodeQuorum { quorum, verdict, gossiped, missing_seeds, .. } = &mut node.membership;
         gossiped.extend(updates);
+        if node.machine.ownership().has_forgotten_earlier_members() {
+            quorum.forget_earlier_members();
+        }
 
         let view = &view(members);
         if self.config.majority && !self.config.one_seed {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use super::metadata::MemberState;
 use super::snapshot::{LiveMember, Snapshot};
 use super::standby::Impairment;
-use orbweb_members::earlier::EarlierMembers;
 use orbweb_members::placement::{Placement, Ring};
 use orbweb_members::serving::Serving;
 use orbweb_members::state::ClusterState;
@@ -55,7 +54,7 @@ impl PlacementCache {
     }
 }
 
-/// Builds the cluster state for a snapshot, without `names` and `earlier_members`.
+/// Builds the cluster state for a snapshot, without `names`.
 fn build_cluster_state(
     snapshot: &Snapshot,
     slots: u16,
@@ -81,7 +80,7 @@ fn build_cluster_state(
     ClusterState {
         protocol_version: snapshot.lowest_version.version,
         names: BTreeMap::new(),
-        earlier_members: Vec::new(),
+        earlier_members: quorum.earlier_members.clone(),
         memberships: quorum.majority_sets(),
         is_minority: quorum.is_minority,
         absent: snapshot
@@ -117,30 +116,17 @@ pub struct ClusterStateBuilder {
     last: Option<Arc<ClusterState>>,
     /// Since when this joining node has known that there are members that it has not discovered.
     incomplete_since: Option<Millis>,
-    earlier: EarlierMembers,
 }
 
 impl ClusterStateBuilder {
     /// Creates a builder that hasn't observed a snapshot yet.
     pub fn new(slots: u16) -> Self {
-        Self {
-            slots,
-            cache: PlacementCache::default(),
-            last: None,
-            incomplete_since: None,
-            earlier: EarlierMembers::default(),
-        }
+        Self { slots, cache: PlacementCache::default(), last: None, incomplete_since: None }
     }
 
     /// Returns the cluster state if it differs from the last one. Call this with each new snapshot and about every 100
     /// ms, because a joining node waits only so long for members.
     pub fn observe(&mut self, snapshot: &Snapshot, now: Millis) -> Option<Arc<ClusterState>> {
-        // This comes before the wait for members: a member that vanishes during that wait is in no state.
-        if snapshot.me().is_some_and(is_new) {
-            let joining = snapshot.members.iter().filter(|member| is_new(member));
-            self.earlier.observe(&snapshot.view, joining.map(|member| member.id.incarnation));
-        }
-
         if self.must_wait_for_members(snapshot, now) {
             return None;
         }
@@ -150,8 +136,7 @@ impl ClusterStateBuilder {
         }
         // Most calls return above, so they don't clone the names of hundreds of nodes.
         let names = restored(snapshot).map(|id| (id.incarnation, id.name.clone()));
-        let earlier_members = self.earlier.members().to_vec();
-        let state = Arc::new(ClusterState { names: names.collect(), earlier_members, ..state });
+        let state = Arc::new(ClusterState { names: names.collect(), ..state });
         self.last = Some(state.clone());
         Some(state)
     }
@@ -191,6 +176,7 @@ fn is_same(left: &ClusterState, right: &ClusterState) -> bool {
         && left.memberships == right.memberships
         && left.is_minority == right.is_minority
         && left.absent == right.absent
+        && left.earlier_members == right.earlier_members
 }
 
 #[cfg(test)]
@@ -256,24 +242,6 @@ mod tests {
                 && cluster_state.joining.is_empty()
                 && cluster_state.planned.slot_count_of(c) == 0
         );
-    }
-
-    #[test]
-    fn the_first_state_names_the_members_that_were_lost_while_the_node_waited() {
-        use MemberState::{Joining, Recovering, Up};
-        let mut builder = new_builder();
-        let waiting = [("a", Joining), ("b", Joining), ("c", Up), ("d", Recovering)];
-        assert!(builder.observe(&snapshot_with_states(&waiting), Millis(0)).is_none());
-
-        // The other joining node has bootstrapped first.
-        let cut_off = snapshot_with_states(&[("a", Joining), ("b", Up)]);
-        let first = builder.observe(&cut_off, Millis(1_000)).unwrap();
-        let names: Vec<_> = first.earlier_members.iter().map(|it| it.name.as_str()).collect();
-        assert_eq!(names, ["c"]);
-
-        let joined = snapshot_with_states(&[("a", Up), ("b", Up), ("e", Up)]);
-        let later = builder.observe(&joined, Millis(2_000)).unwrap();
-        assert_eq!(later.earlier_members, first.earlier_members);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::metadata::{URL_BYTES_MAX, WEIGHT_MAX};
 use super::{MembershipError, metadata};
+use crate::mutant::{Rule, is_disabled};
 use orbweb_config::ZONE_BYTES_MAX;
 use orbweb_members::quorum::{Quorum, QuorumState};
 use orbweb_members::serving::Policy;
@@ -160,6 +161,11 @@ impl MembershipConfig {
 
     pub(super) fn stored_identity(&self) -> Identity {
         self.stored.as_ref().map(|stored| stored.members.identity).unwrap_or_default()
+    }
+
+    pub(super) fn stored_layout(&self) -> Option<String> {
+        let stored = self.stored.as_ref()?;
+        if is_disabled(Rule::StoreLayout) { None } else { stored.members.layout.clone() }
     }
 
     /// Whether this node knows that it isn't the whole cluster, whatever its seeds are.

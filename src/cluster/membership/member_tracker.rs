@@ -119,7 +119,7 @@ impl MemberTracker {
             links: LinkReport::default(),
             view_tracker: ViewTracker::new(config.id.incarnation),
             versions: VersionTracker::new(config.protocol_min),
-            layout: None,
+            layout: config.stored_layout(),
             quorum: config.quorum(),
             disk: config.stored_identity().disk,
             absent: AbsentMembers::new(config.stored_addresses(), &config.id.name),
@@ -137,6 +137,9 @@ impl MemberTracker {
     /// Records the state of this node's disk and replicas.
     pub fn set_local_health(&mut self, health: LocalHealth) {
         self.local_health = health;
+        if health.has_forgotten_earlier_members {
+            self.quorum.forget_earlier_members();
+        }
     }
 
     /// Records all nodes that gossip knows, live or dead.

@@ -13,4 +13,6 @@ orbweb_protocol::rules! {
     ResumeOnGossip = "resume-on-gossip",
     /// A node's own long stalls don't count towards the silence of its peers.
     SuspectWhileRunning = "suspect-while-running",
+    /// A node that restarts with its disk knows the layout of its keys.
+    StoreLayout = "store-layout",
 }

@@ -182,6 +182,7 @@ impl Snapshot {
                 .collect(),
             membership: self.membership_to_save.clone(),
             identity: self.identity,
+            layout: self.me().and_then(|me| me.metadata.layout.clone()),
             addresses,
         }
     }

@@ -72,6 +72,8 @@ pub struct LocalHealth {
     pub is_disk_blocked: bool,
     /// Whether the node still lacks replicas of the slots that it will get back.
     pub is_catching_up: bool,
+    /// Whether replication no longer needs the members that the node found when it started.
+    pub has_forgotten_earlier_members: bool,
 }
 
 /// Decides when this node is impaired, and when it has recovered.

@@ -107,6 +107,8 @@ pub struct Mesh {
     pub drained: Vec<Incarnation>,
     /// The joining nodes that have reported that they may enter the view.
     pub caught_up: BTreeSet<Incarnation>,
+    /// The members that each node has found when it started.
+    pub earlier_members: BTreeMap<Incarnation, Vec<Incarnation>>,
     /// Nodes to which owners sent publications.
     pub delivery_targets: Vec<Incarnation>,
     /// Nodes that were notified of a new owner.
@@ -153,6 +155,7 @@ impl Mesh {
             scripts: vec![],
             drained: vec![],
             caught_up: BTreeSet::new(),
+            earlier_members: BTreeMap::new(),
             delivery_targets: vec![],
             announced_to: vec![],
             copies: config.settings.copies,
@@ -194,7 +197,6 @@ impl Mesh {
         ClusterState {
             names: live.iter().map(|node| (*node, name(*node))).collect(),
             absent: absent.map(|seed| name(*seed).to_string()).collect(),
-            earlier_members: Vec::new(),
             view,
             placement,
             planned,
@@ -218,6 +220,10 @@ impl Mesh {
             cluster_state.live.insert(*node);
             cluster_state.names =
                 cluster_state.live.iter().map(|node| (*node, name(*node))).collect();
+            let earlier = self.earlier_members.get(node).into_iter().flatten();
+            cluster_state.earlier_members = earlier
+                .map(|&incarnation| NodeId { name: name(incarnation), incarnation })
+                .collect();
             self.inject(*node, Event::ClusterState(Arc::new(cluster_state)));
         }
     }

@@ -369,6 +369,7 @@ impl StateMachine {
             owned_ranges: roles.ranges,
             slots_claiming: roles.claiming,
             is_catching_up: self.ownership.is_catching_up(),
+            has_forgotten_earlier_members: self.ownership.has_forgotten_earlier_members(),
             streams: usage.streams,
             pending: (self.router.operations.len() + self.router.queries.len()) as u64,
             parked,

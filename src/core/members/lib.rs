@@ -9,13 +9,11 @@
 //! - [`state`]: all of that as one value, which the state machines get.
 //! - [`roster`]: how long others rely on a node that is missing.
 //! - [`departures`]: what recent failures mean for the data that a claim finds.
-//! - [`earlier`]: the members that a node has found when it joined.
 //! - [`stall`] and [`restart`]: what a node concludes from its own pauses, and from its disk.
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods)]
 
 pub mod departures;
-pub mod earlier;
 pub mod mutant;
 pub mod names;
 pub mod placement;

@@ -29,6 +29,12 @@ orbweb_primitives::rules! {
     RestartedDontVote = "restarted-dont-vote",
     /// Nodes that remember no membership have a majority only if they are as many as `bootstrap_expect`.
     BootstrapExpect = "bootstrap-expect",
+    /// Nodes without votes start no cluster without a majority of the member set that they have witnessed.
+    CountWitnessed = "count-witnessed",
+    /// A node that restarts before it has joined remembers the members that it had found.
+    StoreEarlierMembers = "store-earlier-members",
+    /// A starting node learns the members that its peers have found.
+    AdoptEarlierMembers = "adopt-earlier-members",
     /// A new member set counts alone only once the nodes that know it have a majority of each earlier one.
     JointMajority = "joint-majority",
     /// A node with a disk accepts a new member set only once it has stored it.

@@ -4,7 +4,10 @@
 //! The set follows the view: nodes that join or leave at once, and missing ones when a new node replaces them, or after
 //! 10 s. With `partition = "majority"`, the nodes agree on each change (`quorum/consensus.rs`). Otherwise each side of a
 //! partition may have to go on alone, so each node makes the change by itself (`quorum/local.rs`).
+//! Before a node has joined, it remembers the members that it has found (`quorum/earlier.rs`, or `witness` in
+//! `quorum/consensus.rs`).
 mod consensus;
+mod earlier;
 mod local;
 
 use std::collections::BTreeSet;
@@ -15,6 +18,8 @@ use crate::serving::{
     DEGRADED_AFTER_MS, Decision, MemberSets, Policy, Serving, Side, WaitReason, decide,
 };
 use crate::view::View;
+pub use earlier::EARLIER_MEMBERS_MAX;
+use earlier::EarlierMembers;
 use orbweb_primitives::ids::{Incarnation, NodeId, NodeName};
 pub use orbweb_primitives::membership::{MemberSet, Membership, NameHash, Names};
 use orbweb_primitives::time::Millis;
@@ -44,7 +49,7 @@ pub enum Durability {
 /// The state of a node's quorum, as it gossips it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct QuorumState {
-    /// Empty if the node has another `partition` setting, or hasn't served since it lost its memory.
+    /// It has no sets if the node has another `partition` setting, or hasn't served since it lost its memory.
     pub membership: Membership,
     /// Whether the node's disk has the membership.
     pub durability: Durability,
@@ -148,6 +153,9 @@ pub struct Verdict {
     pub is_blocked: bool,
     /// The members on this node's disk that it hasn't seen with their data since it started.
     pub unseen: BTreeSet<NodeName>,
+    /// Without `majority`, the members that this node found when it started, until [`Quorum::forget_earlier_members`].
+    /// They may be gone, with the only replicas of the cluster's data.
+    pub earlier_members: Vec<NodeId>,
 }
 
 impl Verdict {
@@ -183,6 +191,9 @@ pub struct Quorum {
     size: Option<u16>,
     /// See [`Verdict::unseen`].
     unseen: BTreeSet<NodeName>,
+    earlier: EarlierMembers,
+    /// See [`Membership::witnessed`].
+    witnessed: Names,
     /// Missing members that an operator has removed.
     forgotten: BTreeSet<NameHash>,
     /// The nodes that were joining at the last observation.
@@ -219,11 +230,20 @@ impl Quorum {
             false => Membership::local(names),
         };
 
+        // The setting `partition` may have changed.
+        let (earlier, witnessed) = match self.policy.needs_majority {
+            _ if is_disabled(Rule::StoreEarlierMembers) => Default::default(),
+            true => (EarlierMembers::default(), stored.witnessed.clone()),
+            false => (EarlierMembers::restore(&stored.earlier), Names::new()),
+        };
+
         Self {
             membership,
             saved: Some(stored.sets.clone()),
             former_name: former_name.map(NameHash::of),
             unseen: knew.into_iter().cloned().collect(),
+            earlier,
+            witnessed,
             had_peer,
             ..self
         }
@@ -242,10 +262,9 @@ impl Quorum {
     /// The state to gossip.
     pub fn state(&self) -> QuorumState {
         // Other nodes would take any set for a vote.
-        let membership = if self.membership.is_agreed() {
-            self.membership.clone()
-        } else {
-            Membership::default()
+        let membership = match self.membership.is_agreed() {
+            true => self.membership.clone(),
+            false => self.with_found_members(Membership::default()),
         };
         let durability = match &self.saved {
             None => Durability::Memory,
@@ -263,7 +282,18 @@ impl Quorum {
 
     /// The membership to write to the disk.
     pub fn to_save(&self) -> Membership {
-        if self.saved.is_some() { self.membership.clone() } else { Membership::default() }
+        match self.saved {
+            Some(_) => self.with_found_members(self.membership.clone()),
+            None => Membership::default(),
+        }
+    }
+
+    fn with_found_members(&self, membership: Membership) -> Membership {
+        Membership {
+            earlier: self.earlier.members(),
+            witnessed: self.witnessed.clone(),
+            ..membership
+        }
     }
 
     /// Records that the disk has this membership.
@@ -277,6 +307,11 @@ impl Quorum {
     pub fn forget(&mut self, name: &NodeName) {
         self.unseen.remove(name);
         self.forgotten.insert(NameHash::of(name));
+    }
+
+    /// Forgets the earlier members, because replication no longer needs their data.
+    pub fn forget_earlier_members(&mut self) {
+        self.earlier.clear();
     }
 
     /// Makes the live nodes the whole cluster, without asking a majority. Only an operator can know that the others
@@ -314,9 +349,14 @@ impl Quorum {
             is_blocked: self.is_blocked(&live_members, observation),
             members: if members.are_agreed { members } else { live_members },
             unseen: BTreeSet::new(),
+            earlier_members: self.earlier.members(),
         };
         self.update_unseen(observation, &verdict);
         verdict.unseen.clone_from(&self.unseen);
+
+        if verdict.serving.is_allowed() && observation.view.contains(observation.me) {
+            self.earlier.close();
+        }
         verdict
     }
 

@@ -50,7 +50,7 @@ pub struct ClusterState {
     /// Nodes that may have the values of a slot whose replica set no node knows: the members on this node's disk that it
     /// hasn't seen since, and with `partition = "majority"` but without `bootstrap_expect`, the missing seeds.
     pub absent: Vec<String>,
-    /// The [members that this node found](crate::earlier) when it joined. They may be gone.
+    /// See [`Verdict::earlier_members`](crate::quorum::Verdict::earlier_members).
     pub earlier_members: Vec<NodeId>,
 }
 

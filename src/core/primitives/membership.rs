@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub use crate::frames::Predecessor;
 use crate::frames::{KnownLoss, KnownReplicaSet, SlotRange};
-use crate::ids::{Epoch, NodeName};
+use crate::ids::{Epoch, NodeId, NodeName};
 
 /// A hash of a node's name, for the lists that members gossip. It is short because every node stores all lists.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -43,17 +43,35 @@ pub struct Membership {
     /// The members that the commit of that set has removed. They don't count.
     #[serde(default)]
     pub removed: Names,
+    /// With `partition = "serve"`, the members that the node found when it started, until it has joined them. On a disk,
+    /// they follow the record, where release 0.6 ignores them.
+    #[serde(skip)]
+    pub earlier: Vec<NodeId>,
+    /// With `partition = "majority"`, the committed set that the node has seen last, until it has a vote. It is stored
+    /// like `earlier`.
+    #[serde(skip)]
+    pub witnessed: Names,
 }
 
 impl Membership {
     /// A membership with one committed set.
     pub fn of(set: MemberSet) -> Self {
-        Self { committed: set.version, sets: [set].into(), removed: Names::new() }
+        Self { committed: set.version, sets: [set].into(), ..Self::default() }
     }
 
     /// Members on which no majority has agreed.
     pub fn local(names: Names) -> Self {
         if names.is_empty() { Self::default() } else { Self::of(MemberSet { version: 0, names }) }
+    }
+
+    /// This membership with other sets, on which no majority has agreed. What the node has found at its start stays.
+    #[must_use]
+    pub fn with_local_names(&self, names: Names) -> Self {
+        Self {
+            earlier: self.earlier.clone(),
+            witnessed: self.witnessed.clone(),
+            ..Self::local(names)
+        }
     }
 
     /// Whether a majority has agreed on it, so that its node has a vote.

@@ -101,6 +101,9 @@ pub enum Record {
         membership: Membership,
         /// The node dials them at its next start, like seeds.
         addresses: Vec<MemberAddress>,
+        /// See [`Members::layout`]. It follows the record, like [`Membership::earlier`].
+        #[serde(skip)]
+        layout: Option<String>,
     },
     /// All promises and replica sets.
     Votes(Arc<Votes>),
@@ -186,6 +189,9 @@ pub struct Members {
     pub addresses: Vec<MemberAddress>,
     /// Which cluster they are, and which disk this is.
     pub identity: Identity,
+    /// The layout of the cluster's keys, as the node gossips it. The slots that store it may all be on other nodes. The
+    /// next run would then take the keys on this disk for those of release 0.4.
+    pub layout: Option<String>,
 }
 
 impl Members {
@@ -199,13 +205,24 @@ impl Members {
         self.membership.names_with(self.all())
     }
 
+    /// What remains if the node must not take these lists for its cluster.
+    #[must_use]
+    pub fn without_names(&self) -> Self {
+        Self {
+            membership: self.membership.with_local_names(Names::new()),
+            identity: self.identity,
+            layout: self.layout.clone(),
+            ..Self::default()
+        }
+    }
+
     /// The records that store these lists.
     pub fn records(&self) -> [Record; 4] {
-        let Self { last_known, stable, membership, addresses, identity } = self.clone();
+        let Self { last_known, stable, membership, addresses, identity, layout } = self.clone();
         [
             Record::Members { names: stable },
             Record::Members { names: last_known },
-            Record::Membership { membership, addresses },
+            Record::Membership { membership, addresses, layout },
             Record::Identity(identity),
         ]
     }

@@ -23,34 +23,13 @@ pub(crate) struct Learner {
     /// The live nodes while the view is empty, and since when they have been unchanged.
     bootstrap: Option<(Vec<Incarnation>, Millis)>,
     caught_up_with: BTreeSet<Incarnation>,
-    /// The members that this node found when it joined, until one of them has responded to a claim. They may have the
-    /// only replicas of the cluster's registered data.
-    earlier_members: Vec<NodeId>,
-    /// Whether the wait for those members is over.
-    has_forgotten: bool,
+    /// Whether the wait for [`ClusterState::earlier_members`] is over.
+    has_forgotten_earlier_members: bool,
     /// Whether this node was told that it may join.
     is_reported: bool,
 }
 
 impl Learner {
-    /// Records the members that membership has found during the join.
-    pub(crate) fn record_members(&mut self, cluster: &ClusterState) {
-        // With an agreed membership, joining nodes that are cut off have no majority. And a wait for a node that died
-        // before the first agreement would need an operator.
-        let is_relevant = cluster.memberships.is_none() && !is_disabled(Rule::RememberMembers);
-        if is_relevant && !self.has_forgotten {
-            for member in &cluster.earlier_members {
-                self.add_earlier_member(member);
-            }
-        }
-    }
-
-    fn add_earlier_member(&mut self, member: &NodeId) {
-        if !self.earlier_members.contains(member) {
-            self.earlier_members.push(member.clone());
-        }
-    }
-
     /// Records that this node has all the snapshots that it needs from an owner.
     pub(crate) fn record_caught_up(&mut self, owner: Incarnation) {
         self.caught_up_with.insert(owner);
@@ -72,9 +51,12 @@ impl Learner {
             return false;
         }
 
-        // An owner sends its replica sets before it confirms. So if none has come, the cluster has no registered data.
+        // An owner sends its replica sets before it confirms. So this node has the latest sets if all members have
+        // confirmed. And if one has and no set has come, the cluster has no registered data.
         let has_confirmed = |member: &NodeId| self.caught_up_with.contains(&member.incarnation);
-        if !node.registry.is_active() && self.earlier_members.iter().any(has_confirmed) {
+        let earlier = &cluster.earlier_members;
+        let knows_sets = !node.registry.is_active() || earlier.iter().all(has_confirmed);
+        if knows_sets && earlier.iter().any(has_confirmed) {
             self.forget_earlier_members();
         }
         true
@@ -110,26 +92,24 @@ impl Learner {
             return false;
         }
 
-        let leaving = cluster
-            .names
-            .iter()
-            .filter(|(node, _)| cluster.is_live(**node) && !cluster.is_joining(**node));
-        for (&incarnation, name) in leaving {
-            self.add_earlier_member(&NodeId { name: name.clone(), incarnation });
-        }
         self.is_reported = true;
         true
     }
 
-    /// The members that this node found when it joined, if no claim has heard from any of them yet.
-    pub(crate) fn earlier_members(&self) -> &[NodeId] {
-        &self.earlier_members
+    /// The members that this node found when it started, while it has heard from none of them. They may have the only
+    /// replicas of the cluster's registered data.
+    pub(crate) fn earlier_members<'a>(&self, cluster: &'a ClusterState) -> &'a [NodeId] {
+        let is_waiting = !self.has_forgotten_earlier_members && !is_disabled(Rule::RememberMembers);
+        if is_waiting { &cluster.earlier_members } else { &[] }
     }
 
     /// Stops waiting for those nodes.
     pub(crate) fn forget_earlier_members(&mut self) {
-        self.earlier_members.clear();
-        self.has_forgotten = true;
+        self.has_forgotten_earlier_members = true;
+    }
+
+    pub(crate) fn has_forgotten_earlier_members(&self) -> bool {
+        self.has_forgotten_earlier_members
     }
 }
 

@@ -63,6 +63,8 @@ orbweb_primitives::rules! {
     RestartedMissSets = "restarted-miss-sets",
     /// A new node takes no slot for new until it has heard from one of the members that it found when it joined.
     RememberMembers = "remember-members",
+    /// Until it has heard from one of those, it also relies on no replica set that only disks remember.
+    DistrustStoredSets = "distrust-stored-sets",
     /// An owner relies on a replica set only once a majority has registered it.
     RegisterFirst = "register-first",
     /// A change of registered data is committed only when all registered replicas have stored it.

@@ -353,7 +353,7 @@ fn member_records(members: &Members) -> [Record; 4] {
     let has_found_cluster = !members.membership.sets.is_empty() || members.all().len() > 1;
     match has_found_cluster {
         true => members.records(),
-        false => Members { identity: members.identity, ..Members::default() }.records(),
+        false => members.without_names().records(),
     }
 }
 

@@ -103,6 +103,7 @@ fn the_membership_is_gossiped_with_versions() {
             committed: 10,
             sets: [set(10, &[1, 2, 3]), set(11, &[2])].into(),
             removed: vec![NameHash(4)],
+            ..Membership::default()
         },
         durability: Durability::Unsaved,
         former_name: Some(NameHash(7)),
@@ -128,6 +129,7 @@ fn the_membership_is_gossiped_with_versions() {
         "a;lost;;",
         "a;saved;;b:",
         "a;saved;;00000002",
+        "0;saved;;;;;;n1",
         "ffffffffffffffff;saved;;",
     ] {
         pairs.insert(MEMBERSHIP.to_owned(), invalid.to_owned());
@@ -140,6 +142,17 @@ fn the_membership_is_gossiped_with_versions() {
     pairs.insert(MEMBERSHIP.to_owned(), format!("a;saved;;a:{},b:{}", list(0), list(1)));
     let refused = parse_pairs(&pairs);
     assert!(matches!(refused, Err(MetadataError::Invalid { key: MEMBERSHIP, .. })), "{refused:?}");
+}
+
+#[test]
+fn the_found_members_follow_the_fields_of_release_0_6() {
+    let mut metadata = sample_metadata();
+    metadata.quorum.membership.earlier = vec![crate::fixtures::live_member("n1", 10).id];
+    metadata.quorum.membership.witnessed = vec![NameHash(6)];
+
+    let pairs: BTreeMap<_, _> = metadata.to_pairs().into_iter().collect();
+    assert_eq!(pairs[MEMBERSHIP], "0;memory;;;;;;n1:0000000000000000000000000000000a;00000006");
+    assert_eq!(parse_pairs(&pairs), Ok(metadata));
 }
 
 #[test]

@@ -4,6 +4,9 @@
 //! that are *present*, in the view or leaving it, need a majority of each. A member of such a view proposes that view
 //! as the next set. The set is committed when all present nodes have it, and a majority of each set has it on disk.
 //! Earlier sets then no longer count, however many nodes still remember them.
+//!
+//! A node without a vote remembers the committed set that it has *witnessed*, and starts no cluster without a majority of
+//! its names. Otherwise new nodes that are cut off while they join would form a second majority.
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
@@ -12,7 +15,7 @@ use super::{
 };
 use crate::mutant::{Rule, is_disabled};
 use crate::names::{contains, is_majority, sorted};
-use crate::serving::{Decision, WaitReason, decide};
+use crate::serving::{Decision, MemberSets, WaitReason, decide};
 use orbweb_primitives::ids::Incarnation;
 use orbweb_primitives::time::Millis;
 
@@ -34,13 +37,14 @@ impl Quorum {
             observation.live.iter().copied().partition(is_removed);
         let removed = sorted(removed.iter().map(Peer::name));
         self.membership.sets = without(&self.membership.sets, &removed).collect();
+        self.witness(observation.live);
 
         let present: Vec<_> =
             live.iter().copied().filter(|peer| observation.is_present(peer)).collect();
         let merged = merge(&present, &self.membership, &removed);
         let decision = match fits(&merged.sets) {
             true => decide(
-                &member_sets(&merged),
+                &self.counted_sets(&merged),
                 &self.present_side(observation),
                 self.policy,
                 observation.copies,
@@ -58,12 +62,40 @@ impl Quorum {
                 self.change(now, me, &with_state(&present, me, &self.state()));
             }
         }
+        if self.membership.is_agreed() {
+            self.witnessed.clear();
+        }
 
         Count {
-            members: member_sets(&merge(&present, &self.membership, &removed)),
+            members: self.counted_sets(&merge(&present, &self.membership, &removed)),
             decision,
-            live_members: member_sets(&merge(&live, &self.membership, &removed)),
+            live_members: self.counted_sets(&merge(&live, &self.membership, &removed)),
         }
+    }
+
+    /// Records the committed set of the live voters. If there are none, adopts what another node has witnessed.
+    fn witness(&mut self, live: &[Peer<'_>]) {
+        let staying =
+            live.iter().filter(|peer| !peer.is_leaving()).map(|peer| &peer.state.membership);
+        let latest = staying.clone().filter(|it| it.is_agreed()).max_by_key(|it| it.committed);
+        if let Some(set) = latest.and_then(|membership| membership.sets.first()) {
+            self.witnessed.clone_from(&set.names);
+        } else if self.witnessed.is_empty() && !is_disabled(Rule::AdoptEarlierMembers) {
+            self.witnessed = sorted(staying.flat_map(|it| &it.witnessed).copied());
+        }
+
+        // A leaving member stops serving. If all do, only an operator could end a wait for them.
+        let leaving = sorted(live.iter().filter(|peer| peer.is_leaving()).map(Peer::name));
+        self.witnessed.retain(|name| !contains(&leaving, name));
+    }
+
+    /// The sets of which a side needs a majority.
+    fn counted_sets(&self, membership: &Membership) -> MemberSets {
+        let mut counted = member_sets(membership);
+        if !counted.are_agreed && !self.witnessed.is_empty() && !is_disabled(Rule::CountWitnessed) {
+            counted.sets.insert(self.witnessed.clone());
+        }
+        counted
     }
 
     /// Takes the next step towards a membership that equals the view: commits the latest set, or proposes another.
@@ -180,7 +212,7 @@ fn merge(peers: &[Peer<'_>], own: &Membership, excluded: &Names) -> Membership {
     let versions: BTreeMap<Names, u64> =
         without(current, excluded).map(|set| (set.names, set.version)).collect();
     let sets = versions.into_iter().map(|(names, version)| MemberSet { version, names }).collect();
-    Membership { committed, sets, removed: removed.clone() }
+    Membership { committed, sets, removed: removed.clone(), ..Membership::default() }
 }
 
 /// Whether `latest` may replace all other sets.

@@ -20,6 +20,7 @@ impl Quorum {
         observation: Observation<'_>,
         is_first_contact: bool,
     ) -> Count {
+        self.earlier.observe(observation);
         if !self.membership.sets.is_empty() || is_first_membership(observation) {
             self.add_and_remove_live(observation, is_first_contact);
         }

@@ -2,6 +2,7 @@
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{FORMAT_MAX, Record, SegmentError, SegmentHeader};
+use crate::membership::Membership;
 use crate::msgpack;
 use crate::peer::SlotSnapshot;
 
@@ -60,8 +61,17 @@ pub fn append(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::enc
     }
 }
 
-/// The archive of a snapshot follows its record, where older releases ignore it.
+/// Newer parts follow their record, where older releases ignore them: the archive of a snapshot, and the found members
+/// and the layout of a membership.
 fn encode(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::encode::Error> {
+    if let Record::Membership { membership: Membership { earlier, witnessed, .. }, layout, .. } =
+        record
+        && (!earlier.is_empty() || !witnessed.is_empty() || layout.is_some())
+    {
+        rmp_serde::encode::write(bytes, record)?;
+        return rmp_serde::encode::write(bytes, &(earlier, witnessed, layout));
+    }
+
     let archive = record.snapshot().map_or(&[][..], SlotSnapshot::archive);
     if archive.is_empty() {
         return rmp_serde::encode::write(bytes, record);
@@ -77,9 +87,13 @@ fn encode(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::encode:
 
 fn decode(encoded: &[u8]) -> Result<Record, msgpack::DecodeError> {
     let (mut record, rest) = msgpack::decode_first::<Record>(encoded)?;
-    if let Some(snapshot) = record.snapshot_mut()
-        && !rest.is_empty()
-    {
+    if rest.is_empty() {
+        return Ok(record);
+    }
+
+    if let Record::Membership { membership, layout, .. } = &mut record {
+        (membership.earlier, membership.witnessed, *layout) = msgpack::decode(rest)?;
+    } else if let Some(snapshot) = record.snapshot_mut() {
         snapshot.set_archive(msgpack::decode(rest)?);
     }
     Ok(record)
@@ -162,7 +176,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::ids::{Epoch, Slot};
+    use crate::ids::{Epoch, Incarnation, NodeId, Slot};
+    use crate::membership::NameHash;
     use crate::peer::{EpochChanges, TablePart, TableVersion, VersionVector};
     use crate::user::Stamp;
 
@@ -191,6 +206,23 @@ mod tests {
         assert_eq!(read_record(&bytes, 0), Ok((whole, bytes.len())));
         let body = &bytes[LENGTH_BYTES + CHECKSUM_BYTES..];
         assert_eq!(msgpack::decode::<Record>(body).unwrap(), record(vec![]));
+    }
+
+    #[test]
+    fn release_0_6_reads_a_membership_without_the_found_members_and_the_layout() {
+        let record = |earlier, witnessed, layout| Record::Membership {
+            membership: Membership { earlier, witnessed, ..Membership::local(vec![NameHash(7)]) },
+            addresses: Vec::new(),
+            layout,
+        };
+        let member = NodeId { name: "n1".parse().unwrap(), incarnation: Incarnation(1) };
+        let whole = record(vec![member], vec![NameHash(8)], Some("text".to_owned()));
+        let mut bytes = Vec::new();
+        append(&mut bytes, &whole).unwrap();
+
+        assert_eq!(read_record(&bytes, 0), Ok((whole, bytes.len())));
+        let body = &bytes[LENGTH_BYTES + CHECKSUM_BYTES + SKIPPED_BY_OLD_RELEASES.len()..];
+        assert_eq!(msgpack::decode::<Record>(body).unwrap(), record(Vec::new(), Vec::new(), None));
     }
 
     #[test]

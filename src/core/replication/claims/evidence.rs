@@ -44,8 +44,8 @@ pub(crate) struct Evidence {
 pub(crate) struct Situation {
     /// Whether an operator has accepted any loss.
     pub(crate) is_forced: bool,
-    /// The members that this node found when it joined, if it has heard from none of them. They may have the data of
-    /// any slot whose set is unknown.
+    /// The members that this node found when it started, if it has heard from none of them. They may have the data
+    /// of any slot that has no running replica here.
     pub(crate) unheard_members: Vec<NodeId>,
     /// How long this claim has waited. An earlier owner may have waited longer for a slot.
     pub(crate) waited_ms: u64,
@@ -126,7 +126,10 @@ impl Evidence {
     ) -> Verdict {
         let Node { cluster, registry, .. } = node;
         let set = registry.get(slot).map(|known| &*known.set);
-        let unheard_members = if set.is_none() { &situation.unheard_members[..] } else { &[] };
+
+        // A set that only disks remember may be as old as they are: the members have gone on without these nodes.
+        let is_set_current = set.is_some_and(|set| self.has_running_replica(set));
+        let unheard_members = if is_set_current { &[] } else { &situation.unheard_members[..] };
         let has_latest = unheard_members.is_empty() && self.has_latest(slot, registry, cluster);
 
         let waited_ms = registry.waited_ms(slot, now).max(situation.waited_ms);
@@ -216,6 +219,12 @@ impl Evidence {
                 || self.successor_is_complete(replica) == Some(true)
         };
         set.replicas.is_empty() || set.replicas.iter().any(is_intact)
+    }
+
+    /// Whether a replica of a set has responded that hasn't restarted since.
+    fn has_running_replica(&self, set: &ReplicaSet) -> bool {
+        set.replicas.iter().any(|replica| self.responded.contains(&replica.incarnation))
+            || is_disabled(Rule::DistrustStoredSets)
     }
 
     /// Until when the owner that chose a set may still serve reads.
@@ -309,6 +318,13 @@ impl Evidence {
         let may_be_whole_set = gone.clone().count() >= cluster.replication_factor()
             && !is_disabled(Rule::RestartedMissSets);
         gone.filter(move |replica| may_be_whole_set && !self.has_responded(replica, cluster))
+    }
+
+    /// Whether these members have told what they know: one that has kept its data has responded, or all have. One that
+    /// has restarted empty says nothing about the others.
+    pub(crate) fn has_heard_from(&self, members: &[NodeId], cluster: &ClusterState) -> bool {
+        members.iter().any(|member| self.has_data_of(member.incarnation))
+            || members.iter().all(|member| self.has_responded(member, cluster))
     }
 
     /// Whether a replica has responded, or a later incarnation of its node.

@@ -71,7 +71,6 @@ impl<A: Application> Replication<A> {
         let arrived: Vec<Incarnation> = arrived.collect();
         cx.node.departures.record_arrivals(&arrived, after, cx.now);
         cx.node.departures.record_replication_factor(before.copies, after.copies, cx.now);
-        self.learner.record_members(after);
 
         // A node that was unreachable may own the same slots.
         let owned = self.slots.iter().filter(|slot| slot.owner().is_some()).map(|slot| slot.id);
@@ -137,6 +136,12 @@ impl<A: Application> Replication<A> {
     /// Whether this node is about to get slots, and doesn't have replicas of all of them yet.
     pub fn is_catching_up(&self, node: &Node<A>) -> bool {
         self.learner.is_catching_up(node.me, &node.cluster)
+    }
+
+    /// Whether this node no longer needs [`ClusterState::earlier_members`]. The application must pass that on to
+    /// membership: other starting nodes don't rely on this one until then.
+    pub fn has_forgotten_earlier_members(&self) -> bool {
+        self.learner.has_forgotten_earlier_members()
     }
 
     /// Handles `Message::Probe`.

@@ -37,11 +37,9 @@ impl<A: Application> Replication<A> {
         let Some(won_at) = claim.won_at() else { return };
 
         // A new node that has heard from none of the earlier members would take their cluster for a new, empty one.
-        if self
-            .learner
-            .earlier_members()
-            .iter()
-            .any(|member| claim.evidence().has_responded(member, &node.cluster))
+        if claim
+            .evidence()
+            .has_heard_from(self.learner.earlier_members(&node.cluster), &node.cluster)
         {
             self.learner.forget_earlier_members();
         }
@@ -49,13 +47,14 @@ impl<A: Application> Replication<A> {
         let waits_since = node.has_half_since.map(|since| since.max(won_at));
         let situation = Situation {
             is_forced: force || is_disabled(Rule::WaitForLatestData),
-            unheard_members: self.learner.earlier_members().to_vec(),
+            unheard_members: self.learner.earlier_members(&node.cluster).to_vec(),
             waited_ms: waits_since.map_or(0, |since| now.since(since)),
             senders: claim.senders(now),
             misses_node: !node.cluster.absent.is_empty()
                 || node.departures.has_lost_any(&node.cluster),
         };
 
+        let mut has_resumed = false;
         claim.decide(|slot, evidence| {
             // The slot may have been lost, or won again by a later claim.
             let Some(owned) = self.slots.owned(slot).filter(|it| it.owner.won_at() == won_at)
@@ -70,14 +69,15 @@ impl<A: Application> Replication<A> {
                 }
                 Verdict::Resume { resumption, missing } => {
                     resume(owned, resumption, missing, node);
+                    has_resumed = true;
                     true
                 }
             }
         });
 
-        // The slots of other claims must report those members, too, when their own wait ends.
-        let has_given_up = situation.is_forced || node.may_abandon_replicas(situation.waited_ms);
-        if has_given_up && self.claims.iter().all(|claim| claim.undecided().is_empty()) {
+        // The slots have given up on those members, or found running replicas. Those of other claims must report the
+        // members, too, when their own wait ends.
+        if has_resumed && self.claims.iter().all(|claim| claim.undecided().is_empty()) {
             self.learner.forget_earlier_members();
         }
     }
@@ -124,7 +124,8 @@ impl<A: Application> Replication<A> {
 
         if has_unknown_replicas {
             nodes.extend(cluster.absent.iter().map(String::as_str));
-            nodes.extend(self.learner.earlier_members().iter().map(|member| member.name.as_str()));
+            let earlier = self.learner.earlier_members(cluster);
+            nodes.extend(earlier.iter().map(|member| member.name.as_str()));
         }
         MissingData {
             waiting,

@@ -237,8 +237,10 @@ impl RecoveredState {
                     self.votes = None;
                 }
             }
-            Record::Membership { membership, addresses } => {
-                (self.members.membership, self.members.addresses) = (membership, addresses);
+            Record::Membership { membership, addresses, layout } => {
+                self.members.membership = membership;
+                self.members.addresses = addresses;
+                self.members.layout = layout;
                 self.awaits_membership = false;
             }
             Record::Votes(mut votes) => {
@@ -341,10 +343,10 @@ impl RecoveredState {
         self.votes = None;
         let names = self.members.name_hashes();
         if names.len() > 1 {
-            self.members.membership = Membership::local(names);
+            self.members.membership = self.members.membership.with_local_names(names);
         } else {
             // Other nodes may have joined since.
-            self.members = Members { identity: self.members.identity, ..Members::default() };
+            self.members = self.members.without_names();
         }
     }
 

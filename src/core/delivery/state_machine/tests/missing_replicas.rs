@@ -125,9 +125,8 @@ fn set_joining(
     members: &[Incarnation],
     found: &[Incarnation],
 ) {
-    let earlier_members = view(found).members().iter().map(|it| it.id.clone()).collect();
-    let state = ClusterState { earlier_members, ..mesh.cluster_state(members, learners) };
-    mesh.set_cluster_state(learners, &state);
+    mesh.earlier_members.extend(learners.iter().map(|node| (*node, found.to_vec())));
+    mesh.set_view_on(learners, members, learners);
 }
 
 /// With `partition = "serve"`: two nodes restart. They see the others as members, but get no frame from them.
@@ -171,6 +170,18 @@ fn nodes_that_are_cut_off_while_they_join_take_no_slot_for_new() {
     for node in learners {
         assert_eq!(mesh.machines[&node].status().missing_values, MissingValues::default());
     }
+}
+
+#[test]
+fn a_member_that_has_restarted_empty_ends_no_wait_for_the_others() {
+    let (mut mesh, [first, second, third], learners) = cut_off_while_joining();
+    let third = restart(&mut mesh, third);
+    mesh.earlier_members.insert(third, mesh.earlier_members[&learners[0]].clone());
+
+    run_without(&mut mesh, &[first, second], 20_000);
+    assert_eq!(is_granted(mesh.request(third, lock("b"))), Err(ErrorCode::NoReplica));
+    heal(&mut mesh);
+    assert_eq!(lock_holder(mesh.request(third, read())), Some("a".into()));
 }
 
 #[test]

@@ -192,6 +192,29 @@ fn nodes_that_all_have_new_names_join_the_first_of_them() {
     assert_eq!(mesh.caught_up, [second, third].into());
 }
 
+/// The disks agree on a replica set that the member has replaced since.
+#[test]
+fn by_default_nodes_that_have_seen_a_member_do_not_serve_from_their_old_disks() {
+    let (mut cluster, [owner, follower, third]) = Cluster::with_lock(false);
+    cluster.stop(follower);
+    cluster.show_all();
+    cluster.stop(owner);
+    cluster.show_all();
+    assert_eq!(cluster.request(third, unlock()).map(is_granted), Some(Ok(true)));
+
+    let returning = [cluster.start(owner), cluster.start(follower)];
+    cluster.mesh.earlier_members = returning.map(|node| (node, vec![third])).into();
+    cluster.mesh.partitioned = vec![third];
+    cluster.mesh.set_view(&returning);
+    cluster.run(3_000);
+    assert_eq!(cluster.request(returning[0], read()), Some(Reply::Failed(ErrorCode::NoReplica)));
+
+    cluster.mesh.partitioned.clear();
+    cluster.show_all();
+    assert_eq!(cluster.request(returning[0], read()).map(lock_holder), Some(None));
+    assert!(cluster.mesh.machines[&returning[0]].status().has_forgotten_earlier_members);
+}
+
 /// The last node takes one write and crashes. The node that it had replicated to starts first.
 #[test]
 fn by_default_the_last_write_of_a_lone_node_survives_an_earlier_start_of_another() {
