@@ -35,6 +35,8 @@ orbweb_primitives::rules! {
     StoreEarlierMembers = "store-earlier-members",
     /// A starting node learns the members that its peers have found.
     AdoptEarlierMembers = "adopt-earlier-members",
+    /// A joining node that has seen the whole cluster counts it, however small it is.
+    CountSmallCluster = "count-small-cluster",
     /// A new member set counts alone only once the nodes that know it have a majority of each earlier one.
     JointMajority = "joint-majority",
     /// A node with a disk accepts a new member set only once it has stored it.

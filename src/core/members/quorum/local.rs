@@ -160,13 +160,25 @@ impl Quorum {
 }
 
 /// Whether a node that knows no members takes its view for the cluster: it has no seeds and so starts one, it sees
-/// enough nodes for all replicas, or a leaving node hands over to this view.
+/// enough nodes for all replicas or all of a smaller cluster, or a leaving node hands over to this view.
 fn is_first_membership(observation: Observation<'_>) -> bool {
     let succeeds =
         observation.live.iter().any(Peer::is_leaving) && !is_disabled(Rule::SucceedLeavingNode);
     let has_all_replicas = observation.view.len() >= observation.copies.into();
-    !observation.has_seeds
-        || !observation.stalled && observation.live.len() > 1 && (has_all_replicas || succeeds)
+    let is_cluster = has_all_replicas || succeeds || knows_all_members(observation);
+    !observation.has_seeds || !observation.stalled && observation.live.len() > 1 && is_cluster
+}
+
+/// Whether the view and the members that a peer misses are that peer's whole cluster. A node that didn't count them
+/// would never serve if they died before it has joined.
+fn knows_all_members(observation: Observation<'_>) -> bool {
+    let is_complete = |peer: &Peer<'_>| {
+        let known = observation.view.len() + peer.state.missing.len();
+        peer.state.size.is_some_and(|size| (1..=known).contains(&size.into()))
+    };
+    let mut members =
+        observation.live.iter().filter(|peer| observation.view.contains(peer.id.incarnation));
+    members.any(is_complete) && !is_disabled(Rule::CountSmallCluster)
 }
 
 fn names_of(observation: Observation<'_>, is_included: impl Fn(&Peer<'_>) -> bool) -> Names {

@@ -4,7 +4,7 @@ use crate::names::sorted;
 use crate::quorum::{
     MemberSet, Membership, NameHash, Quorum, QuorumState, STABLE_AFTER_MS, Verdict,
 };
-use crate::serving::{DegradedPolicy, Policy};
+use crate::serving::{DEGRADED_AFTER_MS, DegradedPolicy, Policy};
 use crate::view::{Member, View};
 use orbweb_primitives::time::Millis;
 
@@ -154,4 +154,18 @@ fn nodes_without_votes_start_a_cluster_when_the_members_have_left_or_restarted_e
     let mut node = Node::new('a', MAJORITY);
     node.observe(Phase::Joining, &voters("bc", Phase::Up));
     assert!(node.observe(Phase::Up, &blank("bc", Phase::Up)).has_majority());
+}
+
+#[test]
+fn a_lone_node_serves_without_its_members_only_if_it_has_seen_all_of_them() {
+    for (size, may_serve) in [(Some(1), true), (Some(3), false), (Some(0), false), (None, false)] {
+        let mut member = blank("a", Phase::Up);
+        member[0].state.size = size;
+        let mut node = Node::new('x', SERVE);
+        node.observe(Phase::Joining, &member);
+
+        node.observe(Phase::Up, &[]);
+        node.now = node.now + DEGRADED_AFTER_MS;
+        assert_eq!(node.observe(Phase::Up, &[]).serving.is_allowed(), may_serve, "{size:?}");
+    }
 }
