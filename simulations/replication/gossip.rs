@@ -146,6 +146,7 @@ fn cluster_state(
         memberships: verdict.majority_sets(),
         is_minority: verdict.is_minority,
         absent: verdict.unseen.iter().map(NodeName::to_string).collect(),
+        is_discovering: false,
         earlier_members: verdict.earlier_members.clone(),
         zones,
         view,

@@ -247,6 +247,7 @@ fn standalone_cluster_state(id: &NodeId, config: &Config) -> ClusterState {
         is_minority: false,
         protocol_version: PROTOCOL_MAX,
         absent: Vec::new(),
+        is_discovering: false,
         earlier_members: Vec::new(),
     }
 }

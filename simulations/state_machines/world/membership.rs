@@ -70,6 +70,7 @@ pub(crate) fn cluster_state(
         is_minority: false,
         protocol_version: PROTOCOL_MAX,
         absent: Vec::new(),
+        is_discovering: false,
         earlier_members: Vec::new(),
         placement: placement(&view, &zones, slots),
         planned: placement(&planned, &zones, slots),

@@ -80,6 +80,7 @@ fn build_cluster_state(
     ClusterState {
         protocol_version: snapshot.lowest_version.version,
         names: BTreeMap::new(),
+        is_discovering: false,
         earlier_members: quorum.earlier_members.clone(),
         memberships: quorum.majority_sets(),
         is_minority: quorum.is_minority,
@@ -128,7 +129,7 @@ impl ClusterStateBuilder {
     /// ms, because a joining node waits only so long for members.
     pub fn observe(&mut self, snapshot: &Snapshot, now: Millis) -> Option<Arc<ClusterState>> {
         if self.must_wait_for_members(snapshot, now) {
-            return None;
+            return self.suspend_bootstrap();
         }
         let state = build_cluster_state(snapshot, self.slots, &mut self.cache);
         if self.last.as_ref().is_some_and(|last| is_same(last, &state)) {
@@ -143,6 +144,14 @@ impl ClusterStateBuilder {
 }
 
 impl ClusterStateBuilder {
+    /// Returns a new state if the last one had no member. With that, this node would start a cluster while it waits.
+    fn suspend_bootstrap(&mut self) -> Option<Arc<ClusterState>> {
+        let last =
+            self.last.as_mut().filter(|last| last.view.is_empty() && !last.is_discovering)?;
+        Arc::make_mut(last).is_discovering = true;
+        Some(last.clone())
+    }
+
     /// Whether this node is joining and must wait, because a member is recovering, too old or undiscovered.
     /// Otherwise the node would catch up with only the known members, turn `up`, and take the slots of the rest.
     fn must_wait_for_members(&mut self, snapshot: &Snapshot, now: Millis) -> bool {
@@ -176,6 +185,7 @@ fn is_same(left: &ClusterState, right: &ClusterState) -> bool {
         && left.memberships == right.memberships
         && left.is_minority == right.is_minority
         && left.absent == right.absent
+        && left.is_discovering == right.is_discovering
         && left.earlier_members == right.earlier_members
 }
 
@@ -242,6 +252,22 @@ mod tests {
                 && cluster_state.joining.is_empty()
                 && cluster_state.planned.slot_count_of(c) == 0
         );
+    }
+
+    #[test]
+    fn joining_nodes_suspend_their_bootstrap_while_one_is_linked_with_an_unknown_node() {
+        let mut builder = new_builder();
+        let pair =
+            snapshot_with_states(&[("a", MemberState::Joining), ("b", MemberState::Joining)]);
+        let mut linked = pair.clone();
+        Arc::make_mut(&mut linked.members[1]).metadata.links = vec![NameHash(1)];
+
+        let mut is_discovering =
+            |snapshot, ms| builder.observe(snapshot, Millis(ms)).map(|state| state.is_discovering);
+        assert_eq!(is_discovering(&pair, 0), Some(false));
+        assert_eq!(is_discovering(&linked, 100), Some(true));
+        assert_eq!(is_discovering(&linked, 200), None);
+        assert_eq!(is_discovering(&linked, 100 + DISCOVERY_TIMEOUT_MS), Some(false));
     }
 
     #[test]

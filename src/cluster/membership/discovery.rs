@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::snapshot::Snapshot;
 use orbweb_protocol::time::Millis;
 
-/// How often unknown addresses are probed. A node that is alone probes them in every gossip round if that is
-/// sooner.
+/// How often unknown addresses are probed. A node that is alone, or knows no member, probes them in every gossip
+/// round if that is sooner.
 pub const PROBE_INTERVAL_MS: u64 = 1_000;
 /// Maximum number of addresses probed in one round.
 pub const PROBES_MAX: usize = 8;
@@ -34,7 +34,7 @@ impl Discovery {
         if now < self.due_at || addresses.is_empty() {
             return Vec::new();
         }
-        let alone = snapshot.members.len() == 1;
+        let alone = snapshot.members.len() == 1 || snapshot.view.is_empty();
         self.due_at = now + if alone { self.alone_interval_ms } else { PROBE_INTERVAL_MS };
         let count = addresses.len().min(PROBES_MAX);
         let start = self.cursor % addresses.len();
@@ -50,6 +50,7 @@ mod tests {
 
     use super::*;
     use crate::fixtures::{live_member, snapshot_of};
+    use orbweb_members::view::View;
     use orbweb_protocol::reachability::DialTarget;
 
     fn snapshot_with(members: &[&str], unknown: u16) -> Snapshot {
@@ -70,6 +71,10 @@ mod tests {
         assert_eq!(discovery.due_addresses(Millis(100), &two).len(), 2);
         assert_eq!(discovery.due_addresses(Millis(1_099), &two).len(), 0);
         assert_eq!(discovery.due_addresses(Millis(1_100), &two).len(), 2);
+
+        let starting = Snapshot { view: View::default(), ..two };
+        assert_eq!(discovery.due_addresses(Millis(2_100), &starting).len(), 2);
+        assert_eq!(discovery.due_addresses(Millis(2_200), &starting).len(), 2);
         assert_eq!(discovery.due_addresses(Millis(9_000), &snapshot_with(&["a"], 0)).len(), 0);
     }
 

@@ -77,7 +77,9 @@ impl Learner {
         now: Millis,
     ) -> bool {
         let has_peers = cluster.live.len() > 1;
-        if !cluster.is_joining(me) || !has_peers || !cluster.view.is_empty() || self.is_reported {
+        let may_have_member = !cluster.view.is_empty()
+            || cluster.is_discovering && !is_disabled(Rule::DiscoverBeforeBootstrap);
+        if !cluster.is_joining(me) || !has_peers || may_have_member || self.is_reported {
             self.bootstrap = None;
             return false;
         }

@@ -173,6 +173,20 @@ fn nodes_that_are_cut_off_while_they_join_take_no_slot_for_new() {
 }
 
 #[test]
+fn joining_nodes_start_no_cluster_while_they_discover_one() {
+    let (mut mesh, _, learners) = cut_off_while_joining();
+    let without_members = mesh.cluster_state(&[], &learners);
+    let discovering = ClusterState { is_discovering: true, ..without_members.clone() };
+    mesh.set_cluster_state(&learners, &discovering);
+    mesh.run(2_000);
+    assert!(mesh.caught_up.is_empty());
+
+    mesh.set_cluster_state(&learners, &without_members);
+    mesh.run(1_000);
+    assert_eq!(mesh.caught_up, learners.into());
+}
+
+#[test]
 fn a_member_that_has_restarted_empty_ends_no_wait_for_the_others() {
     let (mut mesh, [first, second, third], learners) = cut_off_while_joining();
     let third = restart(&mut mesh, third);
