@@ -31,6 +31,12 @@ pub(crate) enum Scenario {
     JoinFive,
     /// Whole nodes: two nodes are cut off while they join.
     CutOffJoin,
+    /// Whole nodes: as many nodes as `bootstrap_expect` are cut off while they join.
+    CutOffQuorum,
+    /// Whole nodes: two nodes are cut off while they join, accept writes, and restart.
+    CutOffLayout,
+    /// Whole nodes: the only member dies while a second node joins.
+    LoneJoiner,
     /// Whole nodes: fifty nodes start at once, and owners lose power.
     Fifty,
     /// Whole nodes: all clients are disconnected at once, and reconnect.
@@ -131,7 +137,7 @@ impl Scenario {
     /// The scenarios that run one component of each node.
     pub(crate) const COMPONENT: [Self; 2] = [Self::Closings, Self::Bus];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE_NODE: [Self; 55] = [
+    pub(crate) const WHOLE_NODE: [Self; 58] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -141,6 +147,9 @@ impl Scenario {
         Self::Join,
         Self::JoinFive,
         Self::CutOffJoin,
+        Self::CutOffQuorum,
+        Self::CutOffLayout,
+        Self::LoneJoiner,
         Self::ReconnectStorm,
         Self::SlowClients,
         Self::IsolateOne,
@@ -217,6 +226,9 @@ impl Scenario {
             self,
             Self::IsolateOne
                 | Self::CutOffJoin
+                | Self::CutOffQuorum
+                | Self::CutOffLayout
+                | Self::LoneJoiner
                 | Self::Blips
                 | Self::Freezes
                 | Self::OneWay

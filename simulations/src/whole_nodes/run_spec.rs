@@ -34,11 +34,22 @@ impl RunSpec {
         let generated = match self.scenario {
             Scenario::Fifty => generated.resized(Some(50), Some(50)),
             Scenario::CutOffJoin => Setup {
-                // The two nodes that are cut off must be enough to serve.
-                copies: 2,
-                partition: Partition::Serve,
-                ..if self.seed.is_multiple_of(2) { generated.with_disks() } else { generated }
-                    .with_redis_port()
+                // The joining nodes are half of the members, or a minority.
+                nodes: if self.seed % 4 < 2 { 2 } else { 5 },
+                ..self.cut_off_setup(generated)
+            },
+            Scenario::CutOffQuorum => {
+                Setup { nodes: 3, partition: Partition::Majority, ..self.cut_off_setup(generated) }
+            }
+            Scenario::CutOffLayout => Setup {
+                nodes: 2,
+                replica_wait: Some(super::scenarios::cut_off_join::REPLICA_WAIT),
+                ..self.cut_off_setup(generated).with_disks()
+            },
+            Scenario::LoneJoiner => Setup {
+                nodes: 2,
+                replica_wait: Some(super::scenarios::cut_off_join::REPLICA_WAIT),
+                ..self.cut_off_setup(generated)
             },
             Scenario::HotChannel => generated.in_one_channel(),
             Scenario::SlowClients => generated.with_large_publications(),
@@ -124,6 +135,15 @@ impl RunSpec {
             _ => generated,
         };
         generated.resized(self.nodes, self.clients)
+    }
+
+    /// The common setup of the scenarios that interrupt a join.
+    fn cut_off_setup(&self, generated: Setup) -> Setup {
+        let generated =
+            if self.seed.is_multiple_of(2) { generated.with_disks() } else { generated };
+
+        // Two nodes that are cut off must be enough to serve.
+        Setup { copies: 2, partition: Partition::Serve, ..generated.with_redis_port() }
     }
 
     /// The fault plan; empty for a scenario that has none.

@@ -5,7 +5,7 @@ mod blips;
 mod bridge;
 mod changing_sides;
 mod clocks;
-mod cut_off_join;
+pub(super) mod cut_off_join;
 mod databases;
 mod disks;
 mod disorder;
@@ -105,7 +105,9 @@ async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> any
         Scenario::KillLeaving => kill_leaving::run(cluster).await,
         Scenario::Join => join::run(cluster).await,
         Scenario::JoinFive => join_five::run(cluster).await,
-        Scenario::CutOffJoin => cut_off_join::run(cluster).await,
+        Scenario::CutOffJoin | Scenario::CutOffQuorum => cut_off_join::run(cluster).await,
+        Scenario::CutOffLayout => cut_off_join::layout::run(cluster).await,
+        Scenario::LoneJoiner => cut_off_join::lone_joiner::run(cluster).await,
         Scenario::Fifty => fifty::run(cluster).await,
         Scenario::ReconnectStorm => reconnect_storm::run(cluster).await,
         Scenario::SlowClients => slow_clients::run(cluster).await,

@@ -1,104 +1,151 @@
-//! Two nodes join, and a partition cuts them off from the members just after they have seen the first one. With
-//! `partition = "serve"` they begin to serve, whichever part of the cluster's state they have got by then.
+//! Nodes join, and a partition cuts them off from the members just after one of them has seen one. They then restart,
+//! or get company. With `partition = "serve"` they begin to serve, whichever part of the cluster's state they have got by
+//! then. With `"majority"`, they are as many as `bootstrap_expect`.
 //!
-//! I25: they report no key of the cluster as absent.
+//! I25: they report no key of the cluster as absent, and none with the value from an old disk.
+mod counters;
+pub(super) mod layout;
+pub(super) mod lone_joiner;
+
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use futures_util::future::join_all;
-use orbweb::node::Node;
-use orbweb_client::store::{Store, StoreError};
-use orbweb_protocol::value::{Layout, Ttl, ValueEdit, ValueKey, ValueStep};
+use orbweb_config::Partition;
 use rand::Rng as _;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::harness::conditions::Direction;
-use crate::whole_nodes::Cluster;
+use crate::harness::setup::{mesh_address, node_name, seed};
+use crate::whole_nodes::{Cluster, STABLE_AFTER};
+use counters::Counters;
 
-const ROUNDS: usize = 3;
-/// Each database has a slot of its own.
-const DATABASES: u8 = 16;
-/// Longer than the timers of a join and a claim together, and shorter than `values.replica_wait`.
-const PARTITION_DURATION: Duration = Duration::from_secs(20);
-const READ_INTERVAL: Duration = Duration::from_millis(500);
+/// Slots wait for missing replicas for this long, in the scenarios whose faults outlast that.
+pub(crate) const REPLICA_WAIT: Duration = Duration::from_secs(6);
+/// Longer than the timers of a join and a claim together, and than the membership keeps a missing node. All such periods
+/// of one partition are shorter than `values.replica_wait`.
+const WATCH_DURATION: Duration = Duration::from_secs(15);
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The setting `data_wait` of the joining nodes. A restart during a partition must outlast it.
+const DATA_WAIT: Duration = Duration::from_secs(2);
+
+/// What happens on the side of the joining nodes.
+#[derive(Clone, Copy, Debug)]
+enum Disturbance {
+    Nothing,
+    /// They restart: at once if they have disks, otherwise one after the other.
+    Restart,
+    /// Another node joins them.
+    Latecomer,
+}
 
 pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let keys = write_keys(&cluster.with_node(0, Node::store)?).await?;
-    let newcomers = [cluster.setup.nodes, cluster.setup.nodes + 1];
+    let first = cluster.setup.nodes;
+    let count = match cluster.setup.partition {
+        Partition::Serve => cluster.setup.copies.into(),
+        Partition::Majority => cluster.setup.nodes,
+    };
+    let newcomers = Vec::from_iter(first..first + count);
+    let latecomer = first + count;
     let mut refusals = 0;
+    if let Some(log) = &cluster.session_log {
+        log.borrow_mut().may_miss_rooms = cluster.setup.partition == Partition::Serve;
+    }
 
-    for _ in 0..ROUNDS {
-        for node in newcomers {
-            cluster.start_node(node, true).await?;
+    // In the later rounds, the disks have old values.
+    let rounds = [Disturbance::Restart, Disturbance::Latecomer, Disturbance::Nothing];
+    for (value, disturbance) in rounds.into_iter().cycle().take(2 * rounds.len()).enumerate() {
+        let counters = Counters::write(cluster, 0, "counter", value).await?;
+        start_until_cut(cluster, &newcomers).await?;
+        cluster.partition(&[&newcomers[..], &[latecomer]].concat(), Direction::Both);
+        refusals += counters.watch(cluster, &newcomers, WATCH_DURATION).await?;
+
+        cluster.note(format_args!("{disturbance:?}"));
+        match disturbance {
+            Disturbance::Nothing => {}
+            Disturbance::Restart => restart(cluster, &newcomers, &counters).await?,
+            Disturbance::Latecomer => start(cluster, latecomer).await?,
         }
-        timeout(DISCOVERY_TIMEOUT, wait_for_a_member(cluster, &newcomers))
-            .await
-            .context("I8: the new nodes found no member")??;
-
-        // Most steps of a join follow each other within a few round trips.
-        let delay_ms_max = 1 << cluster.rng.random_range(0..=9);
-        cluster.sleep_random_ms(0..=delay_ms_max).await;
-        cluster.partition(&newcomers, Direction::Both);
-
-        let end = Instant::now() + PARTITION_DURATION;
-        while Instant::now() < end {
-            let errors = read_keys(cluster, &newcomers, &keys).await?;
-            refusals += errors.iter().filter(|it| matches!(it, StoreError::NoReplica)).count();
-            sleep(READ_INTERVAL).await;
-        }
+        let side = Vec::from_iter(cluster.running().into_iter().filter(|node| *node >= first));
+        refusals += counters.watch(cluster, &side, WATCH_DURATION).await?;
 
         cluster.heal();
         cluster.wait_until_ready().await?;
-        let errors = read_keys(cluster, &cluster.running(), &keys).await?;
-        ensure!(errors.is_empty(), "I8: reads fail after the partition: {errors:?}");
-
-        for node in newcomers {
-            cluster.drain(node).await?;
-        }
-        cluster.wait_until_ready().await?;
+        counters.expect_everywhere(cluster).await?;
+        remove(cluster, &side).await?;
     }
 
-    ensure!(refusals > 0, "vacuous run: no slot waited for the members");
+    ensure!(refusals > 0, "vacuous run: no read waited for the members");
     cluster.quiesce().await
 }
 
-async fn write_keys(store: &Store) -> anyhow::Result<Vec<ValueKey>> {
-    let mut keys = Vec::new();
-    for database in 0..DATABASES {
-        let key = Layout::default().key(database, b"counter")?;
-        let edit = ValueEdit::Set(b"100".to_vec().into(), Ttl::Infinite);
-        store.run_step(ValueStep::new(key.clone(), edit)).await?;
-        keys.push(key);
-    }
-    Ok(keys)
+/// Starts a node whose seeds are the members and all nodes that may join.
+async fn start(cluster: &mut Cluster, node: usize) -> anyhow::Result<()> {
+    let mut config = cluster.setup.config(node, true);
+    let others = (0..cluster.setup.machines()).filter(|other| *other != node);
+    config.join = others.map(|other| seed(mesh_address(other))).collect();
+    config.data_wait = DATA_WAIT;
+    cluster.start_node_with(node, config).await
 }
 
-/// Waits until each of these nodes counts more members than there are new nodes.
-async fn wait_for_a_member(cluster: &Cluster, newcomers: &[usize]) -> anyhow::Result<()> {
+/// Starts nodes, and returns as soon as one of them has seen a member. The others may have to learn of it from that one.
+async fn start_until_discovery(cluster: &mut Cluster, newcomers: &[usize]) -> anyhow::Result<()> {
+    let mut contexts = Vec::new();
     for node in newcomers {
-        let context = cluster.node_context(*node)?;
-        while context.report().quorum.is_none_or(|it| it.members as usize <= newcomers.len()) {
-            sleep(Duration::from_millis(1)).await;
+        start(cluster, *node).await?;
+        contexts.push(cluster.node_context(*node)?);
+    }
+
+    let members = Vec::from_iter((0..cluster.setup.nodes).map(node_name));
+    let deadline = Instant::now() + DISCOVERY_TIMEOUT;
+    loop {
+        let reports = join_all(contexts.iter().map(|context| context.cluster())).await;
+        if reports.iter().flatten().any(|report| members.contains(&report.name.to_string())) {
+            return Ok(());
         }
+        ensure!(Instant::now() < deadline, "I8: the new nodes found no member");
+        sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// Starts nodes, and returns at a random step of their join.
+async fn start_until_cut(cluster: &mut Cluster, newcomers: &[usize]) -> anyhow::Result<()> {
+    start_until_discovery(cluster, newcomers).await?;
+
+    // Most steps of a join follow each other within a few round trips.
+    let delay_ms_max = 1 << cluster.rng.random_range(0..=9);
+    cluster.sleep_random_ms(0..=delay_ms_max).await;
+    Ok(())
+}
+
+async fn restart(
+    cluster: &mut Cluster,
+    nodes: &[usize],
+    counters: &Counters,
+) -> anyhow::Result<()> {
+    let at_once = if cluster.setup.data_dir.is_some() { nodes.len() } else { 1 };
+    for group in nodes.chunks(at_once) {
+        for node in group {
+            cluster.kill(*node)?;
+        }
+        for node in group {
+            start(cluster, *node).await?;
+        }
+        counters.watch(cluster, nodes, DISCOVERY_TIMEOUT).await?;
     }
     Ok(())
 }
 
-/// Reads all keys on these nodes, and checks that none is absent. Returns the errors of the reads that failed.
-async fn read_keys(
-    cluster: &Cluster,
-    nodes: &[usize],
-    keys: &[ValueKey],
-) -> anyhow::Result<Vec<StoreError>> {
-    let mut reads = Vec::new();
+/// Removes nodes one at a time. With `partition = "serve"` they lose power, so that their disks keep their replicas.
+async fn remove(cluster: &mut Cluster, nodes: &[usize]) -> anyhow::Result<()> {
     for node in nodes {
-        let store = cluster.with_node(*node, Node::store)?;
-        reads.extend(keys.iter().map(|key| store.read_after(None, key.clone(), false)));
+        if cluster.setup.partition == Partition::Serve {
+            cluster.kill(*node)?;
+            sleep(STABLE_AFTER).await;
+        } else {
+            cluster.drain(*node).await?;
+        }
+        cluster.wait_until_ready().await?;
     }
-
-    let results = join_all(reads).await;
-    let absent = results.iter().flatten().filter(|state| state.value.is_none()).count();
-    ensure!(absent == 0, "I25: {absent} of {} reads found no key", results.len());
-    Ok(results.into_iter().filter_map(Result::err).collect())
+    Ok(())
 }

@@ -1,0 +1,27 @@
+//! A cluster has shrunk to one member, which loses power for good while another node joins.
+//!
+//! I30: that node serves after its waits, with no operator and no further node.
+use std::time::Duration;
+
+use anyhow::Context as _;
+use tokio::time::sleep;
+
+use super::{Counters, REPLICA_WAIT, start_until_cut};
+use crate::whole_nodes::{Cluster, STABLE_AFTER};
+
+/// A node that can't catch up joins after a minute. It then waits some seconds for missing members.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(75);
+
+pub(crate) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let [member, leaver, joiner] = [0, 1, 2];
+    cluster.drain(leaver).await?;
+    sleep(STABLE_AFTER).await;
+
+    Counters::write(cluster, member, "counter", 1).await?;
+    start_until_cut(cluster, &[joiner]).await?;
+    cluster.kill(member)?;
+
+    sleep(JOIN_TIMEOUT + REPLICA_WAIT).await;
+    let written = Counters::write(cluster, joiner, "visits", 2).await;
+    written.context("I30: the remaining node doesn't serve")?.expect_everywhere(cluster).await
+}
