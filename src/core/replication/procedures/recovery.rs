@@ -100,14 +100,19 @@ impl<A: Application> Replication<A> {
         let mut nodes: BTreeSet<&str> =
             abandoned.clone().flat_map(|(_, it)| it).map(|it| it.name.as_str()).collect();
 
+        // By default, a cluster without registered data has no sets, and nothing to report. But a node that waits for its
+        // earlier members doesn't know whether its cluster is one.
+        let earlier = self.learner.earlier_members(cluster);
+        let may_have_data =
+            registry.is_active() || cluster.memberships.is_some() || !earlier.is_empty();
+
         let mut waiting = 0;
         let mut has_unknown_replicas = false;
         for claim in self.claims.iter() {
             let is_still_owned =
                 |slot: &&Slot| self.slots[**slot].owner().map(OwnerState::won_at) == claim.won_at();
             for slot in claim.undecided().iter().filter(is_still_owned) {
-                // By default, a cluster without registered data has no sets, and nothing to report.
-                waiting += u32::from(registry.is_active() || cluster.memberships.is_some());
+                waiting += u32::from(may_have_data);
 
                 let set = registry.get(*slot).map(|known| &*known.set);
                 let mut missing =
@@ -124,7 +129,6 @@ impl<A: Application> Replication<A> {
 
         if has_unknown_replicas {
             nodes.extend(cluster.absent.iter().map(String::as_str));
-            let earlier = self.learner.earlier_members(cluster);
             nodes.extend(earlier.iter().map(|member| member.name.as_str()));
         }
         MissingData {

@@ -173,6 +173,15 @@ fn nodes_that_are_cut_off_while_they_join_take_no_slot_for_new() {
 }
 
 #[test]
+fn the_wait_for_the_earlier_members_is_reported_before_any_request() {
+    let (mut mesh, members, learners) = cut_off_while_joining();
+    run_without(&mut mesh, &members, 2_000);
+
+    let reports = learners.map(|node| mesh.machines[&node].status().missing_values);
+    assert_eq!(reports.iter().map(|it| it.waiting).sum::<u32>(), u32::from(SLOTS));
+}
+
+#[test]
 fn joining_nodes_start_no_cluster_while_they_discover_one() {
     let (mut mesh, _, learners) = cut_off_while_joining();
     let without_members = mesh.cluster_state(&[], &learners);
