@@ -1,6 +1,7 @@
 //! Turns a membership snapshot into the cluster state for the state machines: the view, its placements, and whether to
 //! serve.
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::metadata::MemberState;
@@ -117,21 +118,32 @@ pub struct ClusterStateBuilder {
     last: Option<Arc<ClusterState>>,
     /// Since when this joining node has known that there are members that it has not discovered.
     incomplete_since: Option<Millis>,
+    /// The time of the first snapshot.
+    started_at: Option<Millis>,
 }
 
 impl ClusterStateBuilder {
     /// Creates a builder that hasn't observed a snapshot yet.
     pub fn new(slots: u16) -> Self {
-        Self { slots, cache: PlacementCache::default(), last: None, incomplete_since: None }
+        Self {
+            slots,
+            cache: PlacementCache::default(),
+            last: None,
+            incomplete_since: None,
+            started_at: None,
+        }
     }
 
-    /// Returns the cluster state if it differs from the last one. Call this with each new snapshot and about every 100
-    /// ms, because a joining node waits only so long for members.
+    /// Returns the cluster state if it differs from the last one. Call this with each new snapshot. While this node
+    /// joins, also call it about every 100 ms, because it waits only so long for members and seeds.
     pub fn observe(&mut self, snapshot: &Snapshot, now: Millis) -> Option<Arc<ClusterState>> {
+        let uptime_ms = now.since(*self.started_at.get_or_insert(now));
         if self.must_wait_for_members(snapshot, now) {
             return self.suspend_bootstrap();
         }
-        let state = build_cluster_state(snapshot, self.slots, &mut self.cache);
+
+        let mut state = build_cluster_state(snapshot, self.slots, &mut self.cache);
+        state.is_discovering = uptime_ms < discovery_timeout_ms(snapshot) && awaits_seed(snapshot);
         if self.last.as_ref().is_some_and(|last| is_same(last, &state)) {
             return None;
         }
@@ -163,10 +175,18 @@ impl ClusterStateBuilder {
             self.incomplete_since = None;
             return false;
         }
-        let timeout_ms =
-            DISCOVERY_TIMEOUT_MS.max(DISCOVERY_ROUNDS_MIN * snapshot.gossip_interval_ms);
-        now.since(*self.incomplete_since.get_or_insert(now)) < timeout_ms
+        now.since(*self.incomplete_since.get_or_insert(now)) < discovery_timeout_ms(snapshot)
     }
+}
+
+fn discovery_timeout_ms(snapshot: &Snapshot) -> u64 {
+    DISCOVERY_TIMEOUT_MS.max(DISCOVERY_ROUNDS_MIN * snapshot.gossip_interval_ms)
+}
+
+/// Whether this node knows no member, and one may be at a seed that hasn't answered. It may be far away, or stalled.
+fn awaits_seed(snapshot: &Snapshot) -> bool {
+    let is_silent = |seed: &SocketAddr| snapshot.members.iter().all(|it| it.address != *seed);
+    snapshot.view.is_empty() && snapshot.seeds.iter().any(is_silent)
 }
 
 /// Whether a node hasn't been `up` yet.
@@ -268,6 +288,20 @@ mod tests {
         assert_eq!(is_discovering(&linked, 100), Some(true));
         assert_eq!(is_discovering(&linked, 200), None);
         assert_eq!(is_discovering(&linked, 100 + DISCOVERY_TIMEOUT_MS), Some(false));
+    }
+
+    #[test]
+    fn a_starting_node_suspends_its_bootstrap_for_a_while_if_a_seed_is_silent() {
+        let mut pair =
+            snapshot_with_states(&[("a", MemberState::Joining), ("b", MemberState::Joining)]);
+        pair.seeds = vec![pair.members[1].address];
+        assert!(!new_builder().observe(&pair, Millis(0)).unwrap().is_discovering);
+
+        pair.seeds.push(([192, 0, 2, 1], 1).into());
+        let mut builder = new_builder();
+        assert!(builder.observe(&pair, Millis(0)).unwrap().is_discovering);
+        assert!(builder.observe(&pair, Millis(DISCOVERY_TIMEOUT_MS - 1)).is_none());
+        assert!(!builder.observe(&pair, Millis(DISCOVERY_TIMEOUT_MS)).unwrap().is_discovering);
     }
 
     #[test]

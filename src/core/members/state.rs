@@ -50,7 +50,8 @@ pub struct ClusterState {
     /// Nodes that may have the values of a slot whose replica set no node knows: the members on this node's disk that it
     /// hasn't seen since, and with `partition = "majority"` but without `bootstrap_expect`, the missing seeds.
     pub absent: Vec<String>,
-    /// Whether this joining node knows of nodes that are in none of these fields yet. They may be members.
+    /// Whether this joining node expects nodes that are in none of these fields yet: it has links to them, or they are
+    /// seeds that may still answer. They may be members.
     pub is_discovering: bool,
     /// See [`Verdict::earlier_members`](crate::quorum::Verdict::earlier_members).
     pub earlier_members: Vec<NodeId>,

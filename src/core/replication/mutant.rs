@@ -65,7 +65,7 @@ orbweb_primitives::rules! {
     RememberMembers = "remember-members",
     /// Until it has heard from one of those, it also relies on no replica set that only disks remember.
     DistrustStoredSets = "distrust-stored-sets",
-    /// Joining nodes start no cluster while they are linked with a node that gossip hasn't reported yet.
+    /// Joining nodes start no cluster while they are still discovering nodes.
     DiscoverBeforeBootstrap = "discover-before-bootstrap",
     /// An owner relies on a replica set only once a majority has registered it.
     RegisterFirst = "register-first",

@@ -104,8 +104,9 @@ impl ClusterStateTask {
             let snapshot = snapshots.borrow().clone();
             let status = self.status.load();
             let now = (self.clock)();
-            // The same snapshot gives the same state, unless the wait for unknown members has ended.
-            if (is_new || snapshot.is_incomplete())
+            // The same snapshot gives the same state, unless the wait for unknown members or seeds has ended.
+            let is_joining = snapshot.me().is_some_and(|me| !me.has_joined());
+            if (is_new || is_joining)
                 && let Some(cluster_state) = self.builder.observe(&snapshot, now)
             {
                 self.log_replication_factor(&snapshot);

@@ -25,6 +25,8 @@ pub(crate) const REPLICA_WAIT: Duration = Duration::from_secs(6);
 /// Longer than the timers of a join and a claim together, and than the membership keeps a missing node. All such periods
 /// of one partition are shorter than `values.replica_wait`.
 const WATCH_DURATION: Duration = Duration::from_secs(15);
+/// Shorter than the wait for a silent seed, by the time that the next dial may take.
+const SILENCE_MS_MAX: u64 = 1_000;
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The setting `data_wait` of the joining nodes. A restart during a partition must outlast it.
 const DATA_WAIT: Duration = Duration::from_secs(2);
@@ -94,6 +96,14 @@ async fn start_until_discovery(cluster: &mut Cluster, newcomers: &[usize]) -> an
     for node in newcomers {
         start(cluster, *node).await?;
         contexts.push(cluster.node_context(*node)?);
+    }
+
+    // The new nodes may find each other long before a member answers.
+    let delay_ms = cluster.rng.random_range(0..=1) * cluster.rng.random_range(0..=SILENCE_MS_MAX);
+    if delay_ms > 0 {
+        cluster.partition(newcomers, Direction::Both);
+        sleep(Duration::from_millis(delay_ms)).await;
+        cluster.heal();
     }
 
     let members = Vec::from_iter((0..cluster.setup.nodes).map(node_name));
