@@ -151,7 +151,8 @@ async def test_a_node_that_stops_while_its_peer_is_missing_reports_the_loss() ->
     async with cluster(2) as c:
         c[0].pause()
         try:
-            await eventually(lambda: "node.degraded" in c[1].log)
+            # Both nodes are also degraded for a moment while the second one joins.
+            await eventually(lambda: "node.degraded" in c[1].log.partition("node.serves")[2])
             await c[1].call("value_set", key="order", value="1")
             c[1].terminate()
             assert await c[1].exit_code() == 1 and "drain.only_replica" in c[1].log
