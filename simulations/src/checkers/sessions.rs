@@ -20,9 +20,6 @@ pub(crate) struct SessionLog {
     pub(crate) rooms: BTreeSet<u64>,
     /// The rooms whose first message the phone has received.
     pub(crate) rooms_received: BTreeSet<u64>,
-    /// Whether two sides serve for so long that the phone may miss such a message. If the subscription and the
-    /// publication reach different sides, no node knows which came first.
-    pub(crate) may_miss_rooms: bool,
 }
 
 /// One connection of the user, without the positions of earlier ones.
@@ -45,7 +42,7 @@ impl SessionLog {
         ensure!(missed.is_empty(), "I23: no page got the messages {missed:?} in its inbox");
         let missed: Vec<_> = self.rooms.difference(&self.rooms_received).collect();
         ensure!(
-            missed.is_empty() || self.may_miss_rooms,
+            missed.is_empty(),
             "I23: the phone never got the first message of the rooms {missed:?}"
         );
         Ok(())

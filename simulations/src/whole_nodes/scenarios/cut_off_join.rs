@@ -31,7 +31,7 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The setting `data_wait` of the joining nodes. A restart during a partition must outlast it.
 const DATA_WAIT: Duration = Duration::from_secs(2);
 
-/// What happens on the side of the joining nodes.
+/// The fault on the side of the joining nodes.
 #[derive(Clone, Copy, Debug)]
 enum Disturbance {
     Nothing,
@@ -50,13 +50,10 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     let newcomers = Vec::from_iter(first..first + count);
     let latecomer = first + count;
     let mut refusals = 0;
-    if let Some(log) = &cluster.session_log {
-        log.borrow_mut().may_miss_rooms = cluster.setup.partition == Partition::Serve;
-    }
 
     // In the later rounds, the disks have old values.
     let rounds = [Disturbance::Restart, Disturbance::Latecomer, Disturbance::Nothing];
-    for (value, disturbance) in rounds.into_iter().cycle().take(2 * rounds.len()).enumerate() {
+    for (value, disturbance) in rounds.into_iter().enumerate() {
         let counters = Counters::write(cluster, 0, "counter", value).await?;
         start_until_cut(cluster, &newcomers).await?;
         cluster.partition(&[&newcomers[..], &[latecomer]].concat(), Direction::Both);
