@@ -205,7 +205,7 @@ impl Members {
         self.membership.names_with(self.all())
     }
 
-    /// What remains if the node must not take these lists for its cluster.
+    /// A copy without the member lists, for a node that must not take them for its cluster.
     #[must_use]
     pub fn without_names(&self) -> Self {
         Self {

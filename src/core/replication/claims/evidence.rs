@@ -320,7 +320,7 @@ impl Evidence {
         gone.filter(move |replica| may_be_whole_set && !self.has_responded(replica, cluster))
     }
 
-    /// Whether these members have told what they know: one that has kept its data has responded, or all have. One that
+    /// Whether the wait for these members is over: one that has kept its data has responded, or all have. One that
     /// has restarted empty says nothing about the others.
     pub(crate) fn has_heard_from(&self, members: &[NodeId], cluster: &ClusterState) -> bool {
         members.iter().any(|member| self.has_data_of(member.incarnation))

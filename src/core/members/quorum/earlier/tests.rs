@@ -8,7 +8,7 @@ use crate::serving::{DEGRADED_AFTER_MS, DegradedPolicy, Policy};
 use crate::view::{Member, View};
 use orbweb_primitives::time::Millis;
 
-/// A node with a disk and a single-letter name.
+/// A node with a disk. Its name is one character.
 struct Node {
     name: char,
     quorum: Quorum,
@@ -16,7 +16,7 @@ struct Node {
     now: Millis,
 }
 
-/// What a node gossips.
+/// The state that a node gossips.
 #[derive(Clone)]
 struct Gossip {
     id: NodeId,
