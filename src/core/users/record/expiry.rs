@@ -1,7 +1,9 @@
 //! Expiry in a user record: revocations expire, unused fields are deleted, and old tombstones are purged.
 use super::{FieldState, UserRecord};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::user::{Stamp, StampedChange, TokenRevocation, UserChange, is_reserved};
+use orbweb_protocol::user::{
+    PositionField, Stamp, StampedChange, TokenRevocation, UserChange, is_reserved,
+};
 
 impl UserRecord {
     /// Records that this node is the owner or a designated replica of the record.
@@ -55,7 +57,8 @@ impl UserRecord {
                 change if change.is_tombstone() => [Some(2 * self.ttl_ms), None],
                 change => {
                     let revocation = TokenRevocation::from_change(change).map(|(_, ttl_ms)| ttl_ms);
-                    [Some(session_ttl_ms), revocation.or_else(|| self.position_ttl_ms(change))]
+                    let position = PositionField::of(change).map(|_| self.ttl_ms);
+                    [Some(session_ttl_ms), revocation.or(position)]
                 }
             };
             ttls_ms.into_iter().flatten().map(|ms| state.updated_at + ms)

@@ -1,13 +1,10 @@
 //! The stream positions in a user record: how far the inbox was received, and where each subscription began.
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use super::UserRecord;
+use super::{FieldState, UserRecord};
 use orbweb_protocol::ids::Position;
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::user::{PositionField, UserChange};
-
-/// The server API stores the start of a subscription first, and the subscription within this time or never.
-const START_GRACE_MS: u64 = 30_000;
+use orbweb_protocol::user::{PositionField, Stamp, UserChange};
 
 impl UserRecord {
     /// The position in a field, committed or not. Losing an uncommitted one only causes duplicates.
@@ -23,27 +20,36 @@ impl UserRecord {
         existing.filter(|it| !it.change.is_tombstone()).map_or(change, |it| it.change.clone())
     }
 
-    /// The TTL of the position that a change stores, if it stores one.
-    pub(super) fn position_ttl_ms(&self, change: &UserChange) -> Option<u64> {
-        let field = PositionField::of(change)?;
-        Some(if field.is_inbox() { self.ttl_ms } else { START_GRACE_MS })
-    }
-
-    /// The changes that delete the starts of ended subscriptions, and an inbox position that is older than all
-    /// publications in the inbox.
+    /// The changes that delete the starts of ended subscriptions, and other positions that no subscription has used for
+    /// the record's TTL. A start without a subscription stays that long, because the other side of a partition may have
+    /// the subscription, and the deletion could win the merge.
     pub fn expired_positions(&self, now: Millis) -> Vec<UserChange> {
         let stored = self.fields.iter().filter(|state| !state.last.change.is_tombstone());
-        let old = stored.filter_map(|state| {
-            let ttl_ms = self.position_ttl_ms(&state.last.change)?;
-            PositionField::of(&state.last.change).filter(|_| now.since(state.updated_at) >= ttl_ms)
-        });
-        let mut old: BTreeSet<PositionField> = old.collect();
-        if !old.is_empty() {
-            for field in self.start_fields() {
-                old.remove(&field);
-            }
+        let mut unused: BTreeMap<PositionField, &FieldState> = stored
+            .filter_map(|state| Some((PositionField::of(&state.last.change)?, state)))
+            .collect();
+        for field in self.start_fields() {
+            unused.remove(&field);
         }
-        old.into_iter().map(PositionField::delete).collect()
+
+        let has_starts = unused.keys().any(|field| !field.is_inbox());
+        let ends = if has_starts { self.subscription_ends() } else { BTreeMap::new() };
+        unused.retain(|field, state| {
+            let has_ended = ends.get(field).is_some_and(|end| state.last.stamp < *end);
+            has_ended || now.since(state.updated_at) >= self.ttl_ms
+        });
+        unused.into_keys().map(PositionField::delete).collect()
+    }
+
+    /// When each former subscription has ended, by the field for its start.
+    fn subscription_ends(&self) -> BTreeMap<PositionField, Stamp> {
+        let ends = self.changes().filter_map(|last| match &last.change {
+            UserChange::Unsubscribe(channel) => {
+                Some((PositionField::start_of(channel), last.stamp))
+            }
+            _ => None,
+        });
+        ends.collect()
     }
 
     /// The fields for the starts of the current subscriptions.

@@ -2,7 +2,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use orbweb_protocol::ids::Incarnation;
+use orbweb_protocol::ids::{Incarnation, Position, StreamEpoch};
 use orbweb_protocol::user::Stamp;
 
 const NOW: Millis = Millis(1_000_000);
@@ -203,6 +203,34 @@ fn state(record: &UserRecord) -> (Vec<StampedChange>, u64) {
     let mut hash = Xxh3::new();
     record.hash_into(&mut hash);
     (record.changes().cloned().collect(), hash.digest())
+}
+
+fn start(name: &str) -> UserChange {
+    let epoch = StreamEpoch { epoch: stamp(1, 1).epoch, index: 1 };
+    PositionField::start_of(&channel(name)).set(Position { epoch, offset: 0 }, TTL_MS)
+}
+
+#[test]
+fn a_start_is_deleted_when_its_subscription_ends() {
+    let (subscribe, unsubscribe) =
+        (UserChange::Subscribe(channel("a")), UserChange::Unsubscribe(channel("a")));
+    let current = record(&[start("a"), subscribe.clone()]);
+    assert_eq!(current.expired_positions(NOW + TTL_MS), []);
+
+    let ended = record(&[start("a"), subscribe, unsubscribe]);
+    assert_eq!(ended.expired_positions(NOW), [PositionField::start_of(&channel("a")).delete()]);
+}
+
+#[test]
+fn a_start_waits_for_its_subscription_for_the_ttl_of_the_record() {
+    let first = record(&[start("a")]);
+    let again = record(&[UserChange::Unsubscribe(channel("a")), start("a")]);
+    for record in [first, again] {
+        assert_eq!(record.expired_positions(NOW + (TTL_MS - 1)), []);
+        assert_eq!(record.next_expiry(10 * TTL_MS, NOW), NOW + TTL_MS);
+        let deletion = PositionField::start_of(&channel("a")).delete();
+        assert_eq!(record.expired_positions(NOW + TTL_MS), [deletion]);
+    }
 }
 
 proptest! {
