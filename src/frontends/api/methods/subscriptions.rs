@@ -180,8 +180,7 @@ impl OwnerClient {
         if current_only {
             return Ok(ChangeResult { copies: None });
         }
-        self.store_start(&user, &channel, namespace).await?;
-        let result = self.change_user(&user, UserChange::Subscribe(channel.clone())).await?;
+        let result = self.store_subscription(&user, &channel, namespace).await?;
         self.wait_until_applied(&user, channel).await?;
         Ok(result)
     }
@@ -223,20 +222,26 @@ impl OwnerClient {
         Ok(if is_current_epoch { Recover::Offset(since.offset) } else { Recover::Unknown })
     }
 
-    /// Stores where a user's subscription begins, so that a device that is reconnecting recovers from there.
-    async fn store_start(
+    /// Stores a user's subscription and where it begins, so that a device that is reconnecting recovers from there.
+    async fn store_subscription(
         &self,
         user: &str,
         channel: &Channel,
         namespace: &Namespace,
-    ) -> Result<(), ApiError> {
-        let options = namespace.options();
+    ) -> Result<ChangeResult, ApiError> {
+        let (subscribe, options) = (UserChange::Subscribe(channel.clone()), namespace.options());
         if !namespace.recovery || !options.is_stream() {
-            return Ok(());
+            return self.change_user(user, subscribe).await;
         }
+
         let (inbox, inbox_options) = self.inbox(user)?;
         let position = self.latest_position(channel, options).await?;
-        let change = PositionField::start_of(channel).set(position, options.history_ttl_ms);
-        self.apply_change(inbox, inbox_options, change).await.map(drop)
+        let start = PositionField::start_of(channel).set(position, options.history_ttl_ms);
+        self.apply_change(inbox.clone(), inbox_options, start.clone()).await?;
+        let result = self.change_user(user, subscribe).await?;
+
+        // After a partition, the subscription may have reached an owner that lacks the start.
+        self.apply_change(inbox, inbox_options, start).await?;
+        Ok(result)
     }
 }

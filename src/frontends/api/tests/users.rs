@@ -1,7 +1,7 @@
 //! Tests of the API's methods for data that outlives a user's connections.
 use super::*;
 
-use orbweb_protocol::user::UserChange;
+use orbweb_protocol::user::{PositionField, UserChange};
 
 fn last_change(node: &Node) -> (String, UserChange) {
     // After a subscription change, the API also waits until the connections apply it, and removes client-side
@@ -18,9 +18,10 @@ fn last_change(node: &Node) -> (String, UserChange) {
 async fn subscriptions_and_attributes_are_changes_in_the_inbox_of_the_user() {
     let node = node();
     let news = || Channel::parse("chat:news").expect("a name");
+    let plain = Channel::parse("plain").expect("a name");
     let key = || "k".into();
     for (method, fields, change) in [
-        ("subscribe", json!({"channel": "chat:news"}), UserChange::Subscribe(news())),
+        ("subscribe", json!({"channel": "plain"}), UserChange::Subscribe(plain)),
         ("unsubscribe", json!({"channel": "chat:news"}), UserChange::Unsubscribe(news())),
         (
             "session_set",
@@ -34,6 +35,23 @@ async fn subscriptions_and_attributes_are_changes_in_the_inbox_of_the_user() {
         assert_eq!(node.call(method, call).await, json!({"result": {"copies": 2}}));
         assert_eq!(last_change(&node), ("#alice".to_owned(), change));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_start_of_a_subscription_with_recovery_is_stored_before_and_after_it() {
+    let node = node();
+    let news = Channel::parse("chat:news").expect("a name");
+    let reply = node.call("subscribe", json!({"user": "alice", "channel": "chat:news"})).await;
+    assert_eq!(reply, json!({"result": {"copies": 2}}));
+
+    let changes = node.take_requests().into_iter().filter_map(|(inbox, kind)| match kind {
+        RequestKind::Operation(peer::OperationBody::User(change)) => Some((inbox, change)),
+        _ => None,
+    });
+    let (inboxes, changes): (Vec<_>, Vec<_>) = changes.unzip();
+    assert_eq!(inboxes, ["#alice"; 3]);
+    assert_eq!(PositionField::of(&changes[0]), Some(PositionField::start_of(&news)));
+    assert_eq!(changes[1..], [UserChange::Subscribe(news), changes[0].clone()]);
 }
 
 #[tokio::test(start_paused = true)]
