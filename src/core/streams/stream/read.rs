@@ -105,8 +105,14 @@ impl Stream {
     }
 
     /// The offset after which all publications are later than a position. If its epoch is unknown, only those of
-    /// later epochs are.
+    /// later epochs are, unless the position is that of an empty stream.
     pub fn offset_at(&self, position: Position) -> u64 {
+        // Each side of a split brain may create the stream, so the epochs have no order. An empty one is forgotten if it
+        // expires before the merge, and that mustn't change the result.
+        if position.offset == 0 {
+            return 0;
+        }
+
         let later_epoch = || {
             let later = self.epoch_history.iter().find(|start| start.epoch > position.epoch);
             later.map_or(self.committed, |start| start.first - 1)

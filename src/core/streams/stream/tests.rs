@@ -95,6 +95,17 @@ fn a_position_resumes_across_an_owner_change() {
 }
 
 #[test]
+fn an_empty_stream_of_another_side_precedes_all_publications_even_if_it_was_never_merged() {
+    let mut stream = stream(10, 1..=3);
+    let empty = Stream::new(options(10), StreamEpoch { epoch: epoch(2), index: 1 }, NOW);
+    assert_eq!(stream.offset_at(empty.position()), 0);
+    assert_eq!(stream.offset_at(Position { offset: 1, ..empty.position() }), 3);
+
+    stream.merge(snapshot(&empty, 0), NOW);
+    assert_eq!(stream.offset_at(empty.position()), 0);
+}
+
+#[test]
 fn a_position_beyond_its_epoch_gets_duplicates_rather_than_losses() {
     let mut stream = stream(10, 1..=3);
     let beyond = Position { offset: 7, ..stream.position() };

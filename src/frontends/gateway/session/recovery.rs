@@ -96,16 +96,21 @@ impl SubscribeParams {
             _ => return false,
         };
 
+        // Nothing precedes the start of an empty stream, although after a split brain it may have the later epoch.
+        let is_recovered = subscribed.recovered || subscribed.replay.is_some();
+        if is_recovered && start.offset == 0 {
+            return false;
+        }
+
         // The user was removed and added again, and may not read what lies between. The response is checked, too,
         // because a client can combine an early offset with a later epoch.
         let is_too_early = from < start
             || subscribed.publications.first().is_some_and(|first| first.position() <= start)
             || subscribed.replay.is_some_and(|replay| replay.after < start.offset);
 
-        // Each side of a split brain creates its own empty stream, and only one remains.
-        let is_recovered = subscribed.recovered || subscribed.replay.is_some();
-        let is_lost =
-            !is_recovered && from.offset == 0 && latest.epoch != from.epoch && latest.offset > 0;
+        // Each side of a split brain creates its own empty stream. Only one remains, and the merge may add a gap to it.
+        let has_other_stream = from.epoch != latest.epoch || from.epoch != start.epoch;
+        let is_lost = !is_recovered && from.offset == 0 && has_other_stream && latest.offset > 0;
 
         if is_too_early || is_lost {
             self.start = Start::Rewound(start);

@@ -362,6 +362,41 @@ async fn a_user_who_was_added_again_gets_nothing_from_between() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_start_in_the_empty_stream_of_another_side_rewinds_no_client() {
+    run(config(), async |harness| {
+        harness.core.bump_epoch("chat:x");
+        harness.core.store_start("chat:x");
+        harness.core.set_subscriptions("u", &["chat:x"]);
+        harness.core.publish("chat:x", "1", true);
+        harness.core.publish("chat:x", "2", true);
+
+        let (_, subs) = connect(&harness, json!({"chat:x": position(1)})).await;
+        assert_eq!(subs["chat:x"]["recovered"], true);
+        assert_eq!(subs["chat:x"]["publications"], json!([{"data": 2, "offset": 2}]));
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_cannot_resume_from_an_empty_stream_is_rewound_to_a_start_in_another() {
+    run(config(), async |harness| {
+        harness.core.store_start("chat:x");
+        harness.core.set_subscriptions("u", &["chat:x"]);
+        harness.core.bump_epoch("chat:x");
+        harness.core.publish("chat:x", "1", true);
+        harness.core.publish("chat:x", "2", true);
+        harness.core.expire("chat:x", 1);
+
+        let mut from = position(0);
+        from["epoch"] = "2.1.00000000000000000000000000000007".into();
+        let (mut phone, subs) = connect(&harness, json!({"chat:x": from})).await;
+        assert_eq!(subs["chat:x"]["recovered"], Value::Null);
+        assert_eq!(phone.message().await["push"]["pub"]["data"], 2);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_device_that_reconnects_learns_that_no_attribute_is_left() {
     let mut limited = config();
     limited.readable_attributes = AttributeKeys::new(&["plan".to_owned()]);
