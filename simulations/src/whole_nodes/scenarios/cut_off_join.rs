@@ -53,7 +53,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
 
     // In the later rounds, the disks have old values.
     let rounds = [Disturbance::Restart, Disturbance::Latecomer, Disturbance::Nothing];
-    for (value, disturbance) in rounds.into_iter().enumerate() {
+    for (value, disturbance) in rounds.into_iter().cycle().take(2 * rounds.len()).enumerate() {
         let counters = Counters::write(cluster, 0, "counter", value).await?;
         start_until_cut(cluster, &newcomers).await?;
         cluster.partition(&[&newcomers[..], &[latecomer]].concat(), Direction::Both);
