@@ -107,8 +107,8 @@ impl Stream {
     /// The offset after which all publications are later than a position. If its epoch is unknown, only those of
     /// later epochs are, unless the position is that of an empty stream.
     pub fn offset_at(&self, position: Position) -> u64 {
-        // Each side of a split brain may create the stream, so the epochs have no order. An empty one is forgotten if it
-        // expires before the merge, and that mustn't change the result.
+        // Each side of a split brain may create its own stream, and their epochs don't say which came first. If an empty
+        // stream expires before the merge, its epoch is unknown here. The result must be the same as after a merge.
         if position.offset == 0 {
             return 0;
         }

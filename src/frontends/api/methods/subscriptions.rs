@@ -240,7 +240,7 @@ impl OwnerClient {
         self.apply_change(inbox.clone(), inbox_options, start.clone()).await?;
         let result = self.change_user(user, subscribe).await?;
 
-        // After a partition, the subscription may have reached an owner that lacks the start.
+        // If a partition began between the two writes, the owner that has the subscription lacks the start.
         self.apply_change(inbox, inbox_options, start).await?;
         Ok(result)
     }

@@ -96,7 +96,7 @@ impl SubscribeParams {
             _ => return false,
         };
 
-        // Nothing precedes the start of an empty stream, although after a split brain it may have the later epoch.
+        // No publication precedes a start at offset 0. After a split brain, comparing the epochs could say otherwise.
         let is_recovered = subscribed.recovered || subscribed.replay.is_some();
         if is_recovered && start.offset == 0 {
             return false;
