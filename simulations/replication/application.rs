@@ -43,7 +43,7 @@ impl Application for Server {
             | OwnerEvent::LateReport(..)
             | OwnerEvent::LatePromise(_)
             | OwnerEvent::Departed(_)
-            | OwnerEvent::CommitsDone
+            | OwnerEvent::Progress
             | OwnerEvent::CommitSent => {}
         }
     }

@@ -72,8 +72,8 @@ pub enum OwnerEvent<'a, A: Replicated> {
         /// How many nodes store it.
         replicas: u8,
     },
-    /// The commit index has advanced, and all of its events were handled.
-    CommitsDone,
+    /// `Log::caught_up` may have advanced. All commits so far were handled.
+    Progress,
     /// The followers were told the commit index of the registered data. This node's disk should know it, too.
     CommitSent,
     /// Waiting requests may succeed now.

@@ -74,6 +74,8 @@ orbweb_protocol::rules! {
 ChannelsOvertakeValues = "channels-overtake-values",
     /// Requests for values don't time out while their owner runs a long script or replicates a large write.
     WaitWhileBusy = "wait-while-busy",
+    /// A large write goes at the pace of the slowest responsive follower, although a commit may not need that one.
+    PaceLargeWrites = "pace-large-writes",
     /// An owner doesn't append a publication after a later one of the same requester.
     NoLateAppend = "no-late-append",
     /// When a parked request expires, the owner serves those that were parked behind it.

@@ -7,6 +7,7 @@ use crate::mutant::{Rule, is_disabled};
 use crate::replicated::Replicated;
 use orbweb_members::state::ClusterState;
 use orbweb_primitives::ids::Incarnation;
+use orbweb_primitives::time::Millis;
 
 impl<A: Replicated> Log<A> {
     /// The index up to which `required` nodes have all changes, including this node.
@@ -48,6 +49,13 @@ impl<A: Replicated> Log<A> {
                 _ => return index,
             }
         }
+    }
+
+    /// The index up to which all changes are committed, and all responsive followers have them. A commit needs only the
+    /// fastest followers, so bulk changes that are paced by it would queue up at the others.
+    pub fn caught_up(&self, now: Millis) -> u64 {
+        let responsive = self.followers.values().filter(|it| it.is_responsive(now));
+        responsive.map(FollowerProgress::acked).fold(self.committed, u64::min)
     }
 
     /// How many nodes store a change, including this one.

@@ -77,7 +77,11 @@ impl<A: Application> Replication<A> {
     pub(super) fn check_logs(&mut self, cx: &mut Context<'_, A>) {
         for slot in Vec::from_iter(cx.node.pending.unacked.iter()) {
             match self.slots.owned(slot).filter(|owned| owned.owner.log().is_some()) {
-                Some(mut owned) => owned.check_followers(cx.now, cx.node),
+                Some(mut owned) => {
+                    owned.check_followers(cx.now, cx.node);
+                    // A follower that has become unresponsive is no longer waited for.
+                    owned.notify(OwnerEvent::Progress, cx);
+                }
                 None => cx.node.pending.unacked.remove(slot),
             }
         }

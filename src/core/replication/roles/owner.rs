@@ -72,6 +72,7 @@ impl<A: Application> OwnedSlot<'_, A> {
         if index > log.committed() {
             self.commit(index, cx);
         }
+        self.notify(OwnerEvent::Progress, cx);
 
         let slot = self.id;
         let log = self.log_mut();
@@ -136,7 +137,6 @@ impl<A: Application> OwnedSlot<'_, A> {
         } else if is_unblocked {
             self.notify(OwnerEvent::Unblocked, cx);
         }
-        self.notify(OwnerEvent::CommitsDone, cx);
     }
 }
 

@@ -24,7 +24,7 @@ impl Ownership {
         }
     }
 
-    /// Reports the slots whose large writes aren't committed yet.
+    /// Reports the slots whose large writes still wait for followers.
     pub(crate) fn report_large_writes(&mut self, now: Millis, out: &mut Output) {
         let pending = &mut self.node.app.pending;
         if now.since(pending.large_writes_reported_at) < REPORT_INTERVAL_MS {
@@ -36,7 +36,7 @@ impl Ownership {
                 self.replication.slots.get(slot).and_then(SlotState::as_owner).is_some_and(
                     |(owner, state)| {
                         let (index, made_at) = state.value_writes.last_large_change;
-                        owner.log().is_some_and(|log| index > log.committed())
+                        owner.log().is_some_and(|log| index > log.caught_up(now))
                             && now.since(made_at) < BUSY_TIMEOUT_MS
                     },
                 );

@@ -43,7 +43,7 @@ impl Application for Shared {
             }
             OwnerEvent::Departed(requester) => slot.remove_requester(requester, cx),
             OwnerEvent::Committed { entry, replicas } => slot.handle_commit(entry, replicas, cx),
-            OwnerEvent::CommitsDone => OwnedValues(&mut slot).continue_large_write(cx),
+            OwnerEvent::Progress => OwnedValues(&mut slot).continue_large_write(cx),
             OwnerEvent::CommitSent => slot.journal_commit(cx),
             OwnerEvent::Unblocked => slot.serve_parked(cx),
             OwnerEvent::UncleanFailover => slot.record_unclean_failover(cx),

@@ -142,6 +142,62 @@ fn publications_pass_between_the_parts_of_a_large_write_which_stays_atomic() {
     }
 }
 
+/// Starts a write of 20 MB to a slot that has a spare replica. One follower receives at this rate, and the other at
+/// 10 MB/s. Returns the number of the write's request, and the slow follower.
+fn start_write_with_slow_follower(
+    role: usize,
+    bytes_per_ms: usize,
+) -> (SlowLinks, u64, Incarnation) {
+    let mut mesh = Mesh::new();
+    let (owner, slow, fast) = (mesh.roles()[0], mesh.roles()[role], mesh.roles()[3 - role]);
+    mesh.write(owner, push(vec!["x".repeat(10_000); 200]));
+    mesh.run(3_000);
+    assert!([slow, fast].iter().all(|node| mesh.values_on(*node) == 1), "there is no spare");
+
+    let script = mesh.start_script(fast);
+    let (_, result) = mesh.script_result(push(vec!["x".repeat(10_000); 2_000]));
+    let mut links = SlowLinks::new(mesh, 10_000, 10);
+    links.receive_rates.insert(slow, bytes_per_ms);
+    links.inject(owner, result);
+    (links, script, slow)
+}
+
+#[test]
+fn a_large_write_builds_no_backlog_at_a_follower_that_its_commit_does_not_need() {
+    for role in [1, 2] {
+        // The write outlasts the timeout of its request.
+        let (mut links, script, slow) = start_write_with_slow_follower(role, 1_500);
+
+        while !links.mesh.replies.contains_key(&script) {
+            let started_at = links.mesh.now;
+            let reply = links.request(slow, alice(), publication("1"));
+            let waited_ms = links.mesh.now - started_at;
+            assert!(matches!(reply, Reply::Published { .. }), "{reply:?}");
+            assert!(waited_ms < 1_000, "a publication has waited for {waited_ms} ms");
+        }
+        assert_eq!(links.mesh.replies[&script], Reply::Values(ValueReply::Script("done".into())));
+    }
+}
+
+#[test]
+fn a_large_write_goes_on_without_a_follower_that_falls_silent() {
+    for role in [1, 2] {
+        let (mut links, script, slow) = start_write_with_slow_follower(role, 1_500);
+        links.run(1_000);
+
+        links.mesh.machines.remove(&slow);
+        links.run(1_000);
+
+        // A new replica set voids the write, so its script runs again.
+        if role == 1 {
+            let (owner, result) = links.mesh.script_result(push(vec!["x".repeat(10_000); 2_000]));
+            links.inject(owner, result);
+        }
+        links.run(5_000);
+        assert_eq!(links.mesh.replies[&script], Reply::Values(ValueReply::Script("done".into())));
+    }
+}
+
 #[test]
 fn a_large_write_ends_although_its_last_parts_fill_the_log() {
     let mut mesh = Mesh::new();

@@ -46,7 +46,7 @@ impl Mesh {
         self.machines[&node].ownership().owns(alice().slot(SLOTS))
     }
 
-    fn values_on(&self, node: Incarnation) -> usize {
+    pub(super) fn values_on(&self, node: Incarnation) -> usize {
         let data = self.machines[&node].ownership().slot_data(alice().slot(SLOTS));
         let count = data.and_then(|data| data.values.counts().get(&KeySpace::Database(0)));
         count.map_or(0, |count| count.keys as usize)

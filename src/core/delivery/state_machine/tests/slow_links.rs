@@ -12,6 +12,8 @@ const QUEUE_BYTES_MAX: usize = 2 * FRAME_BYTES_MAX;
 pub(super) struct SlowLinks {
     pub(super) mesh: Mesh,
     bytes_per_ms: usize,
+    /// The nodes that receive at another rate, in bytes per millisecond.
+    pub(super) receive_rates: BTreeMap<Incarnation, usize>,
     latency_ms: u64,
     /// The frames of each lane by sender and receiver, with the number of bytes that are still to be sent.
     queues: BTreeMap<(Incarnation, Incarnation, Lane), VecDeque<(usize, PeerFrame)>>,
@@ -23,8 +25,8 @@ pub(super) struct SlowLinks {
 
 impl SlowLinks {
     pub(super) fn new(mesh: Mesh, bytes_per_ms: usize, latency_ms: u64) -> Self {
-        let (queues, arrivals) = Default::default();
-        Self { mesh, bytes_per_ms, latency_ms, queues, arrivals, sent_bytes: 0 }
+        let (receive_rates, queues, arrivals) = Default::default();
+        Self { mesh, bytes_per_ms, receive_rates, latency_ms, queues, arrivals, sent_bytes: 0 }
     }
 
     /// Passes an event to a node, and queues the frames that it sends.
@@ -47,6 +49,7 @@ impl SlowLinks {
                     }
                 }
                 Action::Reply { to, reply } => drop(self.mesh.replies.insert(to.number, reply)),
+                Action::RunScript(job) => self.mesh.scripts.push((node, job)),
                 Action::Drained => self.mesh.drained.push(node),
                 _ => {}
             }
@@ -74,8 +77,8 @@ impl SlowLinks {
     fn transmit(&mut self) {
         let mut budgets = BTreeMap::new();
         for ((from, to, _), queue) in &mut self.queues {
-            let budget =
-                budgets.entry((*from, *to)).or_insert(self.bytes_per_ms * STEP_MS as usize);
+            let rate = self.receive_rates.get(to).unwrap_or(&self.bytes_per_ms);
+            let budget = budgets.entry((*from, *to)).or_insert(rate * STEP_MS as usize);
             while let Some((unsent, _)) = queue.front_mut() {
                 let bytes = (*budget).min(*unsent);
                 (*budget, *unsent) = (*budget - bytes, *unsent - bytes);

@@ -1,13 +1,14 @@
 //! Logs a large write in parts, so that no step of a state machine takes long. `orbweb_values::large_write` prepares
 //! it, and explains the steps.
 use super::OwnedValues;
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
 use crate::slot::waiters::Waiters;
 use orbweb_protocol::peer::ValuesSnapshot;
 use orbweb_protocol::time::Millis;
 use orbweb_values::large_write::{Basis, LargeWrite, Parts, PreparedWrite, WriteSizes};
 
-/// How many parts are logged together. The next ones wait for their commit.
+/// How many parts are logged together. The next ones wait until the followers have them.
 const WINDOW_PARTS: usize = 4;
 
 pub(super) fn write_sizes(cx: &SlotContext<'_>) -> WriteSizes {
@@ -34,9 +35,16 @@ impl OwnedValues<'_, '_> {
         write.is_current(self.basis(script_time, cx), self.0.next_stamp().index)
     }
 
-    /// Logs the next parts, once the earlier ones are committed.
+    /// Logs the next parts, once the followers have the earlier ones. Otherwise a backlog would grow at the slowest
+    /// follower, and the publications of all slots would wait behind it.
     pub(super) fn send_window(&mut self, parts: &mut Parts, cx: &mut SlotContext<'_>) {
-        if self.0.log_or_open(cx).committed() >= parts.last_index() {
+        let log = self.0.log_or_open(cx);
+        let done = match is_disabled(Rule::PaceLargeWrites) {
+            true => log.committed(),
+            false => log.caught_up(cx.now),
+        };
+
+        if done >= parts.last_index() {
             for _ in 0..WINDOW_PARTS.min(parts.unsent()) {
                 self.send_part(parts, cx);
             }
