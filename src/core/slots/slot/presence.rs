@@ -100,7 +100,7 @@ impl PresenceTracker<'_, '_> {
         let records = self.slot.data().into_iter().flat_map(|data| data.users());
         let expired = records.flat_map(|(user, record)| {
             let mut changes = record.expired_revocations(cx.now);
-            changes.extend(record.expired_positions(cx.now));
+            changes.extend(record.expired_positions(self.slot.epoch, cx.now));
             if !self.slot.state.has_subscribers(user) {
                 changes.extend(record.expiry_changes(ttl_ms, cx.now));
             }

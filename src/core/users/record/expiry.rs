@@ -54,6 +54,8 @@ impl UserRecord {
                 UserChange::Offline { ago_ms } => {
                     [Some(session_ttl_ms.saturating_sub(*ago_ms)), Some(2 * self.ttl_ms)]
                 }
+                // The start of the subscription may expire.
+                UserChange::Unsubscribe(_) => [Some(self.ttl_ms), Some(2 * self.ttl_ms)],
                 change if change.is_tombstone() => [Some(2 * self.ttl_ms), None],
                 change => {
                     let revocation = TokenRevocation::from_change(change).map(|(_, ttl_ms)| ttl_ms);

@@ -12,8 +12,12 @@ fn channel(name: &str) -> Channel {
     Channel::parse(name).expect("a name")
 }
 
+fn epoch(term: u64) -> Epoch {
+    Epoch { term, owner: Incarnation(u128::from(term)) }
+}
+
 fn stamp(term: u64, index: u64) -> Stamp {
-    Stamp { epoch: Epoch { term, owner: Incarnation(u128::from(term)) }, index }
+    Stamp { epoch: epoch(term), index }
 }
 
 fn set(key: &str, value: &'static str) -> UserChange {
@@ -206,7 +210,7 @@ fn state(record: &UserRecord) -> (Vec<StampedChange>, u64) {
 }
 
 fn start(name: &str) -> UserChange {
-    let epoch = StreamEpoch { epoch: stamp(1, 1).epoch, index: 1 };
+    let epoch = StreamEpoch { epoch: epoch(1), index: 1 };
     PositionField::start_of(&channel(name)).set(Position { epoch, offset: 0 }, TTL_MS)
 }
 
@@ -215,10 +219,35 @@ fn a_start_is_deleted_when_its_subscription_ends() {
     let (subscribe, unsubscribe) =
         (UserChange::Subscribe(channel("a")), UserChange::Unsubscribe(channel("a")));
     let current = record(&[start("a"), subscribe.clone()]);
-    assert_eq!(current.expired_positions(NOW + TTL_MS), []);
+    assert_eq!(current.expired_positions(epoch(1), NOW + TTL_MS), []);
 
     let ended = record(&[start("a"), subscribe, unsubscribe]);
-    assert_eq!(ended.expired_positions(NOW), [PositionField::start_of(&channel("a")).delete()]);
+    assert_eq!(
+        ended.expired_positions(epoch(1), NOW),
+        [PositionField::start_of(&channel("a")).delete()]
+    );
+}
+
+#[test]
+fn a_subscription_that_one_side_has_renewed_keeps_its_start_in_a_merge() {
+    let (subscribe, unsubscribe) =
+        (UserChange::Subscribe(channel("a")), UserChange::Unsubscribe(channel("a")));
+    let renewed =
+        record(&[start("a"), subscribe.clone(), unsubscribe.clone(), start("a"), subscribe]);
+
+    // The other side has the end of an old subscription, and then a new owner.
+    let mut other = record(&[start("a")]);
+    let ended_at = NOW + 5 * TTL_MS;
+    other.apply(StampedChange { stamp: stamp(1, 3), change: unsubscribe }, TTL_MS, ended_at);
+    let deletions = other.expired_positions(epoch(2), ended_at + (TTL_MS - 1));
+    for change in deletions {
+        other.apply(StampedChange { stamp: stamp(2, 1), change }, TTL_MS, ended_at);
+    }
+
+    let field = PositionField::start_of(&channel("a"));
+    assert!(merged(renewed, &other).position(field.clone()).is_some());
+    assert_eq!(other.next_expiry(10 * TTL_MS, ended_at), ended_at + TTL_MS);
+    assert_eq!(other.expired_positions(epoch(2), ended_at + TTL_MS), [field.delete()]);
 }
 
 #[test]
@@ -226,10 +255,10 @@ fn a_start_waits_for_its_subscription_for_the_ttl_of_the_record() {
     let first = record(&[start("a")]);
     let again = record(&[UserChange::Unsubscribe(channel("a")), start("a")]);
     for record in [first, again] {
-        assert_eq!(record.expired_positions(NOW + (TTL_MS - 1)), []);
+        assert_eq!(record.expired_positions(epoch(1), NOW + (TTL_MS - 1)), []);
         assert_eq!(record.next_expiry(10 * TTL_MS, NOW), NOW + TTL_MS);
         let deletion = PositionField::start_of(&channel("a")).delete();
-        assert_eq!(record.expired_positions(NOW + TTL_MS), [deletion]);
+        assert_eq!(record.expired_positions(epoch(1), NOW + TTL_MS), [deletion]);
     }
 }
 
