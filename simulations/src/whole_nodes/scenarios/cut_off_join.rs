@@ -15,6 +15,7 @@ use orbweb_config::Partition;
 use rand::Rng as _;
 use tokio::time::{Instant, sleep};
 
+use crate::harness::client::Activity;
 use crate::harness::conditions::Direction;
 use crate::harness::setup::{mesh_address, node_name, seed};
 use crate::whole_nodes::{Cluster, STABLE_AFTER};
@@ -54,10 +55,17 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     // In the later rounds, the disks have old values.
     let rounds = [Disturbance::Restart, Disturbance::Latecomer, Disturbance::Nothing];
     for (value, disturbance) in rounds.into_iter().cycle().take(2 * rounds.len()).enumerate() {
+        // The new nodes may acknowledge publications until they detect the cut. None survives the loss of all replicas.
+        if erases_side(cluster, disturbance) {
+            cluster.set_client_activity(Activity::Idle);
+        }
         let counters = Counters::write(cluster, 0, "counter", value).await?;
         start_until_cut(cluster, &newcomers).await?;
         cluster.partition(&[&newcomers[..], &[latecomer]].concat(), Direction::Both);
         refusals += counters.watch(cluster, &newcomers, WATCH_DURATION).await?;
+        if erases_side(cluster, disturbance) {
+            cluster.set_client_activity(Activity::Publish);
+        }
 
         cluster.note(format_args!("{disturbance:?}"));
         match disturbance {
@@ -76,6 +84,13 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
 
     ensure!(refusals > 0, "vacuous run: no read waited for the members");
     cluster.quiesce().await
+}
+
+/// Whether a disturbance erases all data of the new nodes. Without a quorum, they replicate nothing between restarts.
+fn erases_side(cluster: &Cluster, disturbance: Disturbance) -> bool {
+    matches!(disturbance, Disturbance::Restart)
+        && cluster.setup.partition == Partition::Majority
+        && cluster.setup.data_dir.is_none()
 }
 
 /// Starts a node whose seeds are the members and all nodes that may join.
