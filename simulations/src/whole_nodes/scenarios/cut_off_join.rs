@@ -55,7 +55,8 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     // In the later rounds, the disks have old values.
     let rounds = [Disturbance::Restart, Disturbance::Latecomer, Disturbance::Nothing];
     for (value, disturbance) in rounds.into_iter().cycle().take(2 * rounds.len()).enumerate() {
-        // The new nodes may acknowledge publications until they detect the cut. None survives the loss of all replicas.
+        // Until they detect the cut, the new nodes may acknowledge publications that only they store. Their restarts
+        // would erase all replicas of those, so the clients pause.
         if erases_side(cluster, disturbance) {
             cluster.set_client_activity(Activity::Idle);
         }
