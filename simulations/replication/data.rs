@@ -7,7 +7,7 @@ use orbweb_primitives::frames::{Lane, SNAPSHOT_PART_BYTES};
 use orbweb_primitives::ids::{Incarnation, Slot, Stamp};
 use orbweb_primitives::time::Millis;
 use orbweb_replication::{
-    CommitRule, Measured, MessageOf, NextPart, Recipient, RegisteredData, Replicated, SummaryScope,
+    CommitRule, Measured, MessageOf, NextPart, RegisteredData, Replicated, SummaryScope,
 };
 
 use crate::list::List;
@@ -188,7 +188,7 @@ impl Replicated for Server {
         false
     }
 
-    fn snapshot(data: &Data, known: BTreeSet<u64>, _: Recipient, _: Millis) -> VecDeque<Part> {
+    fn snapshot(data: &Data, known: BTreeSet<u64>, _: Incarnation, _: Millis) -> VecDeque<Part> {
         // A node that has nearly all of a large slot needs only a small snapshot.
         let is_large = data.is_large && 2 * known.len() <= data.list.items().count();
         let (count, bytes) =

@@ -278,13 +278,7 @@ pub(crate) fn dispatch(
 ) {
     match message {
         Message::Prepare { claim, attempt, slots, live_hash } => {
-            let prepare = IncomingPrepare {
-                from,
-                claim,
-                attempt,
-                ranges: &slots,
-                live_hash: Some(live_hash),
-            };
+            let prepare = IncomingPrepare { from, claim, attempt, ranges: &slots, live_hash };
             let local = LocalReports {
                 reports: |_| Vec::new(),
                 dependents: BTreeSet::new(),

@@ -83,21 +83,12 @@ fn explain(nodes: &[NodeReport], out: &mut dyn Write) -> io::Result<()> {
         out,
         "What may be lost: the messages, values, locks and jobs whose replicas were all on {missing}."
     )?;
-    if can_refuse_older_tokens(nodes) {
-        writeln!(out, "Users whose revocations may be lost will need a new token, with `iat`.")?;
-    } else {
-        writeln!(out, "Revoked tokens may become valid again: repeat the revocations afterwards.")?;
-    }
+    writeln!(out, "Users whose revocations may be lost will need a new token, with `iat`.")?;
     writeln!(
         out,
         "If those nodes still run or start again where they can't reach these, both sides serve, and a lock"
     )?;
     writeln!(out, "can have two holders. Make sure that they are stopped for good.")
-}
-
-/// Release 0.6 can't refuse a token by its age, so it would keep those users out altogether.
-fn can_refuse_older_tokens(nodes: &[NodeReport]) -> bool {
-    !nodes.iter().any(|node| node.version.starts_with("0.6."))
 }
 
 fn confirm(out: &mut dyn Write) -> io::Result<bool> {
@@ -124,10 +115,7 @@ fn resume(client: &ApiClient) -> anyhow::Result<MissingSlots> {
         if missing != last_change.0 {
             last_change = (missing, Instant::now());
         } else if missing.is_some() && last_change.1.elapsed() >= SETTLE_TIME {
-            let params = match can_refuse_older_tokens(&nodes) {
-                true => json!({ "refuse_older_tokens": true }),
-                false => json!({}),
-            };
+            let params = json!({ "refuse_older_tokens": true });
             let given_up: GiveUpValuesResult = client.call("give_up_values", &params)?;
             ensure!(
                 given_up.missing.is_empty(),

@@ -207,7 +207,6 @@ fn status_shows_the_version_of_each_node_during_an_upgrade() {
     let (code, text) =
         orbweb(&format!("status --node {address} --api-key right")).expect("a table");
     assert_eq!(code, ExitCode::SUCCESS);
-    // Releases up to 0.3 report 0.1.0.
     for (name, version) in [("n1", "0.1.0"), ("n2", env!("CARGO_PKG_VERSION"))] {
         assert!(text.lines().any(|row| row.starts_with(name) && row.contains(version)), "{text}");
     }

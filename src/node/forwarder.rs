@@ -91,10 +91,6 @@ impl NodeTransport for Forwarder {
         }
     }
 
-    fn protocol_version(&self) -> u16 {
-        self.cluster_state.load().protocol_version
-    }
-
     fn is_serving(&self) -> bool {
         self.cluster_state.load().serving != Serving::No
     }

@@ -16,7 +16,7 @@ use orbweb_runtime::faults::{Fault, Faults};
 use orbweb_runtime::log;
 use orbweb_runtime::sanitize::single_line;
 
-/// With this flag, `orbweb serve` only checks that it would start. Releases that can't take over sockets reject it.
+/// With this flag, `orbweb serve` only checks that it would start.
 const CHECK_FLAG: &str = "--check-restart";
 /// How long that check may take.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -72,11 +72,6 @@ impl Invocation {
         }
         let mut output = String::new();
         check.0.stderr.take().context("no output")?.read_to_string(&mut output)?;
-        if output.contains(CHECK_FLAG) {
-            bail!(
-                "{program} is release 0.4 or older, and can't take over sockets: stop the node, and start it"
-            );
-        }
         bail!("{program} wouldn't start ({status}): {}", single_line(output.trim()))
     }
 

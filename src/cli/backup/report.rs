@@ -14,7 +14,7 @@ use orbweb_runtime::{log, tasks};
 /// What a shell reports for a process that SIGTERM has ended.
 const EXIT_TERMINATED: i32 = 143;
 
-/// The parameters of `backup_result`. Release 0.6 refuses all but `error`.
+/// The parameters of `backup_result`.
 #[derive(Default, Serialize)]
 struct Report {
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -15,7 +15,7 @@ use super::rejoin_barrier::RejoinBarrier;
 use super::relay::relays;
 use super::seeds::Seeds;
 use super::snapshot::{LiveMember, Snapshot, member_digest, replication_factor};
-use super::standby::{ImpairmentTracker, LocalHealth, PROTOCOL_OF_DAMPED_STANDBY, choose_standby};
+use super::standby::{ImpairmentTracker, LocalHealth, choose_standby};
 use super::versions::VersionTracker;
 use super::view_tracker::{Eligible, ViewTracker};
 use crate::mutant::{Rule, is_disabled};
@@ -224,10 +224,8 @@ impl MemberTracker {
         let eligible = self.eligible(now, &members);
         let damped = eligible.damped();
 
-        // Nodes with different views would disagree on the members, and on the followers of slots.
-        let keeps_damped = lowest_version.version >= PROTOCOL_OF_DAMPED_STANDBY
-            && !is_disabled(Rule::ServeWhileDamped);
-        let view = if keeps_damped { eligible.all } else { eligible.trusted };
+        let view =
+            if is_disabled(Rule::ServeWhileDamped) { eligible.trusted } else { eligible.all };
         let standby = choose_standby(&view, &members, &damped);
         let view = view.with_standby(standby);
 
@@ -303,8 +301,7 @@ impl MemberTracker {
             Arc::make_mut(&mut self.me).metadata.quorum = state;
         }
 
-        // Below `PROTOCOL_OF_DAMPED_STANDBY`, the quorum may lack only the damped members. The view tracker doesn't
-        // see that: it counts no members that are down.
+        // The view tracker counts no members that are down, so it can't tell that the trusted ones are a minority.
         if !verdict.has_majority() && verdict.members.are_agreed && !verdict.is_blocked {
             self.view_tracker.end_delays(now);
         }

@@ -13,9 +13,6 @@ use orbweb_protocol::time::Millis;
 #[cfg(test)]
 mod tests;
 
-/// The first version that puts a damped member on standby. Earlier ones leave it out of the view.
-pub const PROTOCOL_OF_DAMPED_STANDBY: u16 = 8;
-
 /// How long a node must have been well before owners send it replicas again.
 const QUIET_MS: u64 = 5_000;
 /// How long a node must have been well before it gets its slots back.

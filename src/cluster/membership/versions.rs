@@ -164,7 +164,7 @@ mod tests {
         };
         assert_eq!(problem(5), None);
         let expected = "b supports only protocol version 4: \
-                        upgrade all nodes to release 0.4, then to 0.5, and then to 0.6";
+                        upgrade all nodes to release 0.4, and then one release at a time to 0.7";
         assert_eq!(problem(4).as_deref(), Some(expected));
     }
 }

@@ -173,10 +173,9 @@ impl Mesh {
                 holder.name == self.config.node.name && self.yields_name(holder, *age_ms, *links)
             }
             Refusal::CopiedDisk { copy, .. } => *copy == self.config.node,
-            Refusal::Version { .. }
-            | Refusal::Cluster { .. }
-            | Refusal::Slots { .. }
-            | Refusal::Copies { .. } => role == Role::Dialler && !self.was_linked(),
+            Refusal::Version { .. } | Refusal::Cluster { .. } | Refusal::Slots { .. } => {
+                role == Role::Dialler && !self.was_linked()
+            }
             _ => false,
         }
     }

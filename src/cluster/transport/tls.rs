@@ -31,7 +31,7 @@ pub use validity::{CertWarning, Validity, WarningThrottle, expiring_soon};
 use verifier::PeerVerifier;
 
 /// The server name (SNI) that diallers request. A subdomain of it identifies the secret from which the certificate
-/// should be derived. Nodes of older versions reject a certificate that isn't valid for this name.
+/// should be derived.
 pub const SERVER_NAME: &str = "node.orbweb.internal";
 
 /// Why certificates could not be generated or loaded.

@@ -119,8 +119,7 @@ impl Router {
             }
             RequestKind::Subscribe { client, info, recover } => {
                 let info = info.or_else(|| client_info_for_webhooks(&to.channel, client, context));
-                let version = context.ownership.cluster_state().protocol_version;
-                let query = Query::Subscribe { info, recover: recover.for_version(version) };
+                let query = Query::Subscribe { info, recover };
                 subscriptions.subscribe(id, client, to, query, queries, context);
             }
             RequestKind::Read(query @ (Query::Values(_) | Query::Received(_))) => {

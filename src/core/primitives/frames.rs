@@ -9,10 +9,7 @@ use serde::{Deserialize, Serialize};
 
 pub use claim::{ClaimOmissions, ClaimResponse, FailedMember, Predecessor};
 pub use log::{Changes, FollowAck, FollowRequest, SlotTail, TailAck};
-pub use replicas::{
-    KnownLoss, KnownReplicaSet, LossTracking, PROTOCOL_OF_LOSSES, PROTOCOL_OF_RECALL,
-    PROTOCOL_OF_REPLICA_WAIT, Registration, ReplicaSet,
-};
+pub use replicas::{KnownLoss, KnownReplicaSet, LossTracking, Registration, ReplicaSet};
 pub use slots::{
     AckedOrphan, RangeTerm, SlotDigest, SlotEpoch, SlotRange, SlotTerm, ranges, ranges_by_term,
 };

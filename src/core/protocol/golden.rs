@@ -46,6 +46,16 @@ const FRAMES: &str = concat!(
     include_str!("../../../tests/fixtures/golden/frames-8.txt")
 );
 const LINK_FRAMES: &str = include_str!("../../../tests/fixtures/golden/link-frames-1.txt");
+/// The beginnings of the lines that no supported release sends. This build needn't decode them.
+const RETIRED: &[&str] = &[
+    "Fanout ",
+    "Confirm ",
+    "Confirmed ",
+    // Without `live_hash`.
+    "Prepare 81a75072657061726593",
+    // The reason `Copies`.
+    "Refuse 82a474657874a3776879a6726561736f6e81a6436f70696573",
+];
 
 /// The label of encoded bytes in a golden file: the wire name of the outermost variant. `Refuse` is the only struct.
 fn name_of(bytes: &[u8]) -> String {
@@ -84,7 +94,9 @@ fn compare<T: PartialEq + Debug>(
     encode: impl Fn(&T) -> Vec<u8>,
     decode: impl Fn(&[u8]) -> T,
 ) {
-    let lines: BTreeSet<&str> = golden.lines().filter(|line| !line.starts_with('#')).collect();
+    let is_retired = |line: &str| RETIRED.iter().any(|start| line.starts_with(start));
+    let lines: BTreeSet<&str> =
+        golden.lines().filter(|line| !line.starts_with('#') && !is_retired(line)).collect();
     let expected_line = |value: &T| format!("{} {}", name_of(&encode(value)), hex(&encode(value)));
     let missing: Vec<String> =
         values.iter().map(expected_line).filter(|line| !lines.contains(&**line)).collect();

@@ -74,7 +74,7 @@ pub struct Provenance {
     pub is_renamed: bool,
     /// Whether it has started empty, and its seeds haven't led it to a cluster.
     pub is_unattached: bool,
-    /// Whether another cluster is looking for a member at its address. Release 0.6 doesn't say.
+    /// Whether another cluster is looking for a member at its address.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_reused_address: bool,
 }

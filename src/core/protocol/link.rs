@@ -16,10 +16,11 @@ use super::msgpack;
 /// The ALPN protocol id. A change that version negotiation can't handle needs a new id.
 pub const ALPN: &[u8] = b"orbweb/1";
 /// The oldest version of peer frames that this build supports: that of the previous release. When you raise it, delete
-/// the comparisons with versions up to it, and extend [`upgrade_advice`].
-pub const PROTOCOL_MIN: u16 = 7;
-/// The newest version of peer frames that this build supports. Release 0.6 uses version 7, which has the frames in
-/// `tests/fixtures/golden/frames-1.txt` to `frames-7.txt`.
+/// the comparisons with versions up to it, and extend [`upgrade_advice`]. Add the frames that no supported release sends
+/// to `RETIRED` in `golden.rs`.
+pub const PROTOCOL_MIN: u16 = 8;
+/// The newest version of peer frames that this build supports. Release 0.7 uses version 8, which has the frames in
+/// `tests/fixtures/golden/frames-1.txt` to `frames-8.txt`.
 ///
 /// A node closes the link when it reads an unknown variant or field. To add a frame, or a field to one:
 ///
@@ -56,10 +57,11 @@ pub const PROOFS_MAX: usize = 4;
 /// The advice for the operator if a node's newest version is too old for another node.
 pub fn upgrade_advice(version: u16) -> &'static str {
     match version {
-        ..=3 => "upgrade all nodes to release 0.3, then to 0.4, to 0.5 and to 0.6",
-        4 => "upgrade all nodes to release 0.4, then to 0.5, and then to 0.6",
-        5 => "upgrade all nodes to release 0.5, and then to 0.6",
-        6 => "upgrade all nodes to release 0.6 first",
+        ..=3 => "upgrade all nodes to release 0.3, and then one release at a time to 0.7",
+        4 => "upgrade all nodes to release 0.4, and then one release at a time to 0.7",
+        5 => "upgrade all nodes to release 0.5, then to 0.6, and then to 0.7",
+        6 => "upgrade all nodes to release 0.6, and then to 0.7",
+        7 => "upgrade all nodes to release 0.7 first",
         _ => "upgrade all nodes one release at a time",
     }
 }
@@ -117,7 +119,7 @@ pub struct Hello {
     /// Releases up to 0.5 send none. Their hello must be decoded, so that they learn why they are refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub provenance: Option<Provenance>,
-    /// Addresses that have belonged to members of its cluster. Release 0.6 sends none.
+    /// Addresses that have belonged to members of its cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<MemberAddress>,
 }
@@ -160,7 +162,7 @@ pub enum CloseCode {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, Error)]
 pub enum Refusal {
     /// No common version.
-    #[error("no protocol version in common: you support {} to {}, we support {} to {}{}", .yours.0, .yours.1, .ours.0, .ours.1, advice_suffix(.yours.1, .ours.1))]
+    #[error("no protocol version in common: you support {} to {}, we support {} to {}; {}", .yours.0, .yours.1, .ours.0, .ours.1, upgrade_advice(.yours.1.min(.ours.1)))]
     Version {
         /// Oldest and newest version of the refused node.
         yours: (u16, u16),
@@ -210,17 +212,6 @@ pub enum Refusal {
         /// The refusing node's number.
         ours: u16,
     },
-    /// The nodes have different replication factors. Only a node of an earlier version sends this, on behalf of even
-    /// older nodes in its cluster that accept only their own replication factor.
-    #[error(
-        "your node has copies = {yours}, ours has copies = {ours}, and some nodes run a version that requires the same value everywhere: give your node the same value, and change it when all nodes are upgraded"
-    )]
-    Copies {
-        /// The refused node's replication factor.
-        yours: u8,
-        /// The refusing node's replication factor.
-        ours: u8,
-    },
     /// The certificate or the proof isn't derived from our secret.
     #[error("your secret is not ours")]
     Secret,
@@ -258,14 +249,6 @@ pub enum Refusal {
     Other(String),
 }
 
-/// The advice for two nodes with these newest versions. Refusals between versions below 5 keep their released text.
-fn advice_suffix(one: u16, other: u16) -> String {
-    match one.max(other) {
-        ..5 => String::new(),
-        _ => format!("; {}", upgrade_advice(one.min(other))),
-    }
-}
-
 /// A refusal on the wire. A node that doesn't know the reason displays the text.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Refuse {
@@ -290,7 +273,6 @@ impl Refusal {
             Self::Cluster { yours, ours } => Self::Cluster { yours: ours, ours: yours },
             Self::OtherCluster { yours, ours } => Self::OtherCluster { yours: ours, ours: yours },
             Self::Slots { yours, ours } => Self::Slots { yours: ours, ours: yours },
-            Self::Copies { yours, ours } => Self::Copies { yours: ours, ours: yours },
             other => other,
         }
     }

@@ -154,9 +154,6 @@ pub enum Recover {
     Again(Option<Position>),
 }
 
-/// The first protocol version with [`Recover::Again`], and with gaps in the replication log.
-pub const PROTOCOL_OF_LOST_POSITIONS: u16 = 8;
-
 impl Recover {
     /// The position up to which the client has seen everything, if it has one.
     pub fn position(self) -> Option<Position> {
@@ -172,17 +169,6 @@ impl Recover {
     pub fn again(self) -> Self {
         match self {
             Self::No | Self::From(_) => Self::Again(self.position()),
-            other => other,
-        }
-    }
-
-    /// The same in a form that nodes of this protocol version understand.
-    #[must_use]
-    pub fn for_version(self, version: u16) -> Self {
-        match self {
-            Self::Again(position) if version < PROTOCOL_OF_LOST_POSITIONS => {
-                position.map_or(Self::No, Self::From)
-            }
             other => other,
         }
     }

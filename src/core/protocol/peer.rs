@@ -30,18 +30,15 @@ pub use control::{
     Subscription,
 };
 pub use event::{EventDetail, EventWatermark, EventsSnapshot, PendingEvent};
-pub use fanout::{
-    FanoutMessage, MISSED_CHANNELS_MAX, MissedChannels, NumberedPublication,
-    PROTOCOL_OF_MISSED_CHANNELS,
-};
+pub use fanout::{FanoutMessage, MISSED_CHANNELS_MAX, MissedChannels, NumberedPublication};
 pub use inquiry::Inquiry;
 pub use interest::{ChannelInterest, InterestBound, InterestSpan, SlotInterest};
 pub use operation::{Operation, OperationBody, Outcome};
 pub use orbweb_primitives::frames::{
     AckedOrphan, ClaimOmissions, ENTRY_OVERHEAD_BYTES, FRAME_BYTES_MAX, FailedMember, FollowAck,
-    FollowRequest, KnownLoss, KnownReplicaSet, Lane, LossTracking, PROTOCOL_OF_REPLICA_WAIT,
-    RangeTerm, Registration, ReplicaSet, SNAPSHOT_PART_BYTES, SlotDigest, SlotEpoch, SlotRange,
-    SlotTerm, TailAck, ranges, ranges_by_term,
+    FollowRequest, KnownLoss, KnownReplicaSet, Lane, LossTracking, RangeTerm, Registration,
+    ReplicaSet, SNAPSHOT_PART_BYTES, SlotDigest, SlotEpoch, SlotRange, TailAck, ranges,
+    ranges_by_term,
 };
 pub use orbweb_primitives::membership::PromisedSlots;
 pub use query::{Attribute, Query, Replay, Response, Subscribed};
@@ -57,9 +54,7 @@ pub use value::{
     ReplySnapshot, TableChange, TablePart, TableVersion, ValueDelta, ValueSnapshot, ValuesSnapshot,
     VersionVector,
 };
-pub use version_vector::{
-    ARCHIVED_EPOCHS_MAX, HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX, PROTOCOL_OF_ARCHIVE,
-};
+pub use version_vector::{ARCHIVED_EPOCHS_MAX, HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
 
 /// Replaces the fingerprint in a `DigestResponse` that the requester didn't request. It means that the requester is missing
 /// something.
@@ -74,19 +69,6 @@ pub enum PeerFrame {
     // From a requester to an owner, on the data lane.
     /// A numbered operation. The owner applies it once, in the order of the numbers.
     Operation(Operation),
-    /// A publication without history, up to version 6. `Reliable` carries these now, and this frame is ignored. A node
-    /// of 0.6 still sends it while it counts one of 0.5 as a member.
-    Fanout {
-        /// The slot that `channel` hashes to. The receiver should own it.
-        slot: Slot,
-        /// The channel whose subscribers get the message.
-        channel: Channel,
-        /// It is neither stored nor acknowledged.
-        #[serde(deserialize_with = "crate::deserialize::arc")]
-        message: Arc<Message>,
-        /// Whether a node that isn't the owner has forwarded it already.
-        forwarded: bool,
-    },
     /// A query: a read, a subscription, or a publication of the server API to a channel without history. The requester
     /// may retry it. It retries a publication only if the receiver responded that it isn't the owner.
     #[serde(rename = "Ask")]
@@ -226,10 +208,8 @@ pub enum PeerFrame {
         attempt: u32,
         /// The slots, with the terms claimed.
         slots: Vec<RangeTerm>,
-        /// A hash of the live nodes that the claimant saw at the start of the claim. It allows [`ClaimOmissions`]
-        /// (version 4).
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        live_hash: Option<u64>,
+        /// A hash of the live nodes that the claimant saw at the start of the claim. It allows [`ClaimOmissions`].
+        live_hash: u64,
     },
     /// One part of the response to `Prepare` (data lane).
     Promise(ClaimResponse),
@@ -303,22 +283,6 @@ pub enum PeerFrame {
     Followed {
         /// One acknowledgement for each slot.
         slots: Vec<FollowAck>,
-    },
-    /// Requests a lease for single slots. No supported release sends it, and it is ignored.
-    #[serde(rename = "Confirm")]
-    LeaseRequest {
-        /// Chosen by the owner. The `LeaseGrant` repeats it.
-        number: u64,
-        /// The slots, with the terms of the sender's epochs.
-        slots: Vec<SlotTerm>,
-    },
-    /// The response to `LeaseRequest`. It is ignored, too.
-    #[serde(rename = "Confirmed")]
-    LeaseGrant {
-        /// The number of the `LeaseRequest`.
-        number: u64,
-        /// The slots, with the terms from the request.
-        slots: Vec<SlotTerm>,
     },
     /// Notifies a joining node that it has full replicas of all of the sender's slots that it will own or follow
     /// (control lane).

@@ -14,9 +14,7 @@ use super::ids::{ClientId, Position};
 use super::peer::Attribute;
 pub use orbweb_primitives::ids::Stamp;
 pub use position::PositionField;
-pub use revocation::{
-    PROTOCOL_OF_LOST_REVOCATIONS, REVOCATIONS_MAX, TOKEN_ID_BYTES_MAX, TokenRevocation, is_reserved,
-};
+pub use revocation::{REVOCATIONS_MAX, TOKEN_ID_BYTES_MAX, TokenRevocation, is_reserved};
 
 /// Maximum size of an attribute's key in bytes. A key is a name, not content.
 pub const ATTRIBUTE_KEY_BYTES_MAX: usize = 128;

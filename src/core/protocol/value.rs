@@ -22,12 +22,12 @@ use smallvec::{SmallVec, smallvec};
 use super::collection::{Collection, CollectionKind, CollectionOp, EntryId};
 use super::ids::{Epoch, Slot};
 use super::user::Stamp;
-pub use batch::{PROTOCOL_OF_BATCHES, ValueRead, WriteBatch, run_reads};
+pub use batch::{ValueRead, WriteBatch, run_reads};
 pub use cache::{CacheRule, ValueSettings, ValueUsage};
 pub use group::{BUILT_IN_GROUPS, GroupId, KeyGroups};
 pub use key::{KeySpace, QueueName, VALUE_KEY_BYTES_MAX, ValueKey, ValueLimitError};
 pub use layout::{ClusterLayout, InvalidLayout, Layout};
-pub use patch::{PROTOCOL_OF_PATCHES, Patch, PatchLog};
+pub use patch::{Patch, PatchLog};
 pub use script::{ScriptJob, ScriptRequest, ScriptResult};
 pub(crate) use step::add_to_integer;
 pub use step::{Condition, StepOutcome, StepStatus, StoredValue, Ttl, ValueEdit, ValueStep};
@@ -266,19 +266,8 @@ pub struct ValueOperation {
     /// Shared, so that a retry doesn't copy the values.
     #[serde(deserialize_with = "crate::deserialize::arc")]
     pub request: Arc<ValueRequest>,
-    /// Unused. Frames of version 4 have this field.
+    /// Unused, but every release sends and expects it.
     pub reserved: bool,
-}
-
-impl ValueOperation {
-    /// Makes it readable for nodes of this protocol version. They run a batch as one transaction.
-    pub fn downgrade(&mut self, version: u16) {
-        if version < PROTOCOL_OF_BATCHES
-            && let ValueRequest::Batch(batch) = &*self.request
-        {
-            *self = ValueRequest::Run(batch.transaction.clone()).into();
-        }
-    }
 }
 
 impl From<ValueRequest> for ValueOperation {
@@ -407,19 +396,6 @@ pub enum ValueQuery {
 }
 
 impl ValueQuery {
-    /// Makes it readable for nodes of this protocol version. The kind of the response tells the caller what it has got.
-    pub fn downgrade(&mut self, version: u16) {
-        *self = match self {
-            _ if version >= PROTOCOL_OF_BATCHES => return,
-            Self::Batch { keys, reads } => Self::Many {
-                keys: std::mem::take(keys),
-                needs_bytes: reads.contains(&ValueRead::Bytes),
-            },
-            Self::Page { key, op, .. } => Self::Members(key.clone(), op.clone()),
-            _ => return,
-        };
-    }
-
     /// The slot whose owner answers the query, in a cluster with this many slots.
     pub fn slot(&self, slots: u16) -> Slot {
         match self {

@@ -156,9 +156,7 @@ pub use procedures::{
     REPORT_PART_BYTES, ReplicationReport,
 };
 pub use pulls::{PARTS_IN_FLIGHT, PartId, PullId};
-pub use replicated::{
-    CommitRule, MessageOf, NextPart, Recipient, RegisteredData, Replicated, SummaryScope,
-};
+pub use replicated::{CommitRule, MessageOf, NextPart, RegisteredData, Replicated, SummaryScope};
 pub use replication::Replication;
 pub use slot::{
     Completeness, FollowedSlot, FollowerState, OwnedSlot, OwnerState, Recovery, Replica, Reports,

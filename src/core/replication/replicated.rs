@@ -55,7 +55,7 @@ pub trait Replicated: Sized + Debug {
     fn snapshot(
         data: &Self::Data,
         known: Self::Summary,
-        to: Recipient,
+        to: Incarnation,
         now: Millis,
     ) -> Self::Snapshot;
     /// Builds the next part of a snapshot.
@@ -115,15 +115,6 @@ pub struct SummaryScope {
     pub has_other_data: bool,
     /// The limit for its size.
     pub entries_max: usize,
-}
-
-/// The node that gets a snapshot.
-#[derive(Clone, Copy, Debug)]
-pub struct Recipient {
-    /// The run that has asked for it.
-    pub node: Incarnation,
-    /// It can decode what this version has.
-    pub protocol_version: u16,
 }
 
 /// A part of a snapshot.

@@ -1,7 +1,7 @@
 //! The simplest data, for unit tests: a change is its own size, and there are no snapshots.
 use crate::message::Measured;
 use crate::replicated::{
-    CommitRule, MessageOf, NextPart, Recipient, RegisteredData, Replicated, SummaryScope,
+    CommitRule, MessageOf, NextPart, RegisteredData, Replicated, SummaryScope,
 };
 use orbweb_primitives::frames::Lane;
 use orbweb_primitives::ids::{Incarnation, Slot};
@@ -55,7 +55,7 @@ impl Replicated for Numbers {
         false
     }
 
-    fn snapshot(_: &Vec<usize>, (): (), _: Recipient, _: Millis) {}
+    fn snapshot(_: &Vec<usize>, (): (), _: Incarnation, _: Millis) {}
 
     fn next_part((): &mut (), _: Millis) -> NextPart<()> {
         NextPart { part: (), bytes: 0, is_last: true }

@@ -13,7 +13,6 @@ use crate::mutant::{Rule, is_disabled};
 use crate::timeouts::RECALL_RETRY_MS;
 use orbweb_members::names::{is_majority, sorted};
 use orbweb_members::state::ClusterState;
-use orbweb_primitives::frames::PROTOCOL_OF_RECALL;
 use orbweb_primitives::ids::Incarnation;
 use orbweb_primitives::membership::{NameHash, Names};
 use orbweb_primitives::time::Millis;
@@ -86,8 +85,7 @@ impl Voter {
             self.former_sets = sets.iter().filter(|set| !set.contains(&name)).cloned().collect();
         }
 
-        // Older nodes can't respond.
-        if cluster.protocol_version < PROTOCOL_OF_RECALL || is_disabled(Rule::RecallPromises) {
+        if is_disabled(Rule::RecallPromises) {
             self.recall = None;
         }
         self.finish_recall(me, cluster);
@@ -185,7 +183,6 @@ mod tests {
             live: (1..=5).map(Incarnation).collect(),
             names: (1..=5).map(|node| (Incarnation(node), name(node))).collect(),
             memberships: Some([set].into()),
-            protocol_version: PROTOCOL_OF_RECALL,
             ..ClusterState::default()
         }
     }
@@ -271,14 +268,5 @@ mod tests {
 
         voter.record_response(Incarnation(2), true, ME, &cluster);
         assert!(!voter.awaits_response(ME, &cluster) && !voter.may_vote());
-    }
-
-    #[test]
-    fn no_node_waits_for_an_older_one() {
-        let mut voter = Voter::default();
-        let mixed =
-            ClusterState { protocol_version: PROTOCOL_OF_RECALL - 1, ..cluster(&[1, 2, 3]) };
-        voter.set_cluster(ME, &mixed, false);
-        assert!(voter.may_vote());
     }
 }

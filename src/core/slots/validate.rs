@@ -107,9 +107,7 @@ pub fn check(frame: &PeerFrame, slots: u16) -> Result<(), InvalidFrame> {
             ensure(is_valid_epoch(*epoch), InvalidFrame::OutOfRange)?;
             check_options(*options)
         }
-        PeerFrame::Fanout { slot, channel, .. } | PeerFrame::Unsubscribe { slot, channel, .. } => {
-            check_slot(*slot, channel)
-        }
+        PeerFrame::Unsubscribe { slot, channel, .. } => check_slot(*slot, channel),
         PeerFrame::Interest { interest, .. } => {
             interest.channels.iter().try_for_each(|c| check_slot(interest.slot, &c.channel))
         }
@@ -462,7 +460,7 @@ mod tests {
     #[test]
     fn slot_ranges_are_limited_to_the_slots_of_the_cluster() {
         let prepare =
-            |slots| check(&PeerFrame::Prepare { claim: 1, attempt: 0, slots, live_hash: None }, 64);
+            |slots| check(&PeerFrame::Prepare { claim: 1, attempt: 0, slots, live_hash: 0 }, 64);
         assert_eq!(prepare(vec![range(0, 63)]), Ok(()));
         assert_eq!(prepare(vec![range(0, 64)]), Err(InvalidFrame::Slot));
         assert_eq!(prepare(vec![range(5, 4)]), Err(InvalidFrame::Ranges));

@@ -46,8 +46,6 @@ pub struct WriteMode {
     pub needs_tombstones: bool,
     /// Whether the node is notified of expired keys.
     pub reports_expiry: bool,
-    /// Whether all nodes can apply [`ValueDelta::Patch`].
-    pub allows_patches: bool,
     /// The first change of the current replica set. After a split, a side that has only some replicas chooses a new one.
     pub set_chosen_at: Stamp,
 }
@@ -378,7 +376,7 @@ impl<'a> Execution<'a> {
             let in_transaction =
                 self.linked_keys.as_ref().map_or(in_transaction, |linked| linked.contains(&key));
             draft.age(now.since(self.now));
-            match draft.into_write(key.space() != KeySpace::Jobs, mode.allows_patches) {
+            match draft.into_write(key.space() != KeySpace::Jobs) {
                 Write::Replace(value) => change.values.push(snapshot(key, value, in_transaction)),
                 Write::Members(members, ttl_ms) => {
                     change.deltas.push(members.into_delta(key, ttl_ms))

@@ -35,7 +35,7 @@ pub enum ClusterQuery {
     /// Forces an unclean failover: the node accepts the loss of the values that only unreachable nodes have, so that
     /// their slots resume. The response is the node's previous [`MissingSlots`](super::MissingSlots).
     GiveUpValues,
-    /// The same, but tokens that lost revocations may concern stay refused. Release 0.6 doesn't know this query.
+    /// The same, but tokens that lost revocations may concern stay refused.
     GiveUpOnlyValues,
     /// Requests the measurements of the last hour. The response is a [`NodeTimeline`](crate::timeline::NodeTimeline).
     Timeline {

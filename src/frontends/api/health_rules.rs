@@ -368,17 +368,15 @@ fn api_keys_mismatch(nodes: &[NodeReport]) -> Option<Problem> {
 }
 
 fn version_mismatch(nodes: &[NodeReport]) -> Vec<Problem> {
-    let version = |node: &NodeReport| {
-        let suffix = if node.checkup.is_some() { "" } else { " (older)" };
-        (node.state != NodeState::Silent).then(|| format!("{}{suffix}", node.version))
-    };
+    let version =
+        |node: &NodeReport| (node.state != NodeState::Silent).then(|| node.version.clone());
     let Some(groups) = disagreement(nodes, version) else { return Vec::new() };
     let groups = join(groups.iter().map(|(version, names)| format!("{version}: {names}")), " / ");
     let remedy = "finish the upgrade: new features require all nodes to be upgraded";
     vec![Problem::new(format!("nodes run different versions: {groups}"), remedy)]
 }
 
-/// Returns the nodes whose reports include diagnostics. Older versions send none.
+/// Returns the nodes whose reports include diagnostics. A silent node has none.
 fn with_diagnostics(nodes: &[NodeReport]) -> impl Iterator<Item = (&NodeReport, &Diagnostics)> {
     nodes.iter().filter_map(|node| Some((node, node.checkup.as_deref()?)))
 }

@@ -2,7 +2,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::backup::{BackupUpdate, ClientBackup, ReportMessage};
+use super::backup::{BackupUpdate, ReportMessage};
 use super::peer_gateways::PeerPacket;
 use super::resume::{ResumeRequest, ResumeResponse};
 use orbweb_protocol::ids::Incarnation;
@@ -12,9 +12,6 @@ use orbweb_protocol::msgpack;
 pub trait NodeTransport: Send + Sync {
     /// Never blocks. Returns whether the envelope was sent.
     fn send(&self, to: Incarnation, envelope: Bytes) -> bool;
-
-    /// The lowest protocol version of any member.
-    fn protocol_version(&self) -> u16;
 
     /// Whether this node reaches enough others to read inboxes.
     fn is_serving(&self) -> bool;
@@ -47,11 +44,6 @@ pub(super) enum Envelope {
         accepted: bool,
     },
     CloseReport(ReportMessage),
-    /// Only release 0.6 sends this. It is acknowledged and ignored, because it names no device.
-    Resume {
-        request_id: u64,
-        message: LegacyResume,
-    },
     ResumeRequest {
         request_id: u64,
         request: ResumeRequest,
@@ -60,14 +52,6 @@ pub(super) enum Envelope {
         request_id: u64,
         response: ResumeResponse,
     },
-}
-
-/// The content of [`Envelope::Resume`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum LegacyResume {
-    Login { client: u32, user: Bytes },
-    Drained(ClientBackup),
-    Restore { client: u32, lost: ClientBackup },
 }
 
 impl Envelope {

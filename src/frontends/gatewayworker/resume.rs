@@ -25,9 +25,6 @@ mod withdrawals;
 pub(crate) use lost_clients::LostClients;
 pub(crate) use withdrawals::{RecentWithdrawals, Withdrawal};
 
-/// The first protocol version with [`ResumeRequest`] and [`Checkpoint`].
-pub(crate) const PROTOCOL_OF_CHECKPOINTS: u16 = 8;
-
 /// A hash of what stays the same when a client reconnects. It authorizes nothing: only `bindUid` does.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Device(u64);

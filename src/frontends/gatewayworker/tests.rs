@@ -75,10 +75,6 @@ impl NodeTransport for TestTransport {
         handler.map(|handler| handler(self.local_node, envelope)).is_some()
     }
 
-    fn protocol_version(&self) -> u16 {
-        orbweb_protocol::link::PROTOCOL_MAX
-    }
-
     fn is_serving(&self) -> bool {
         true
     }

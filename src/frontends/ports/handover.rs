@@ -24,8 +24,6 @@ use super::listener::{bind_socket, is_socket_file, local_address};
 use orbweb_config::PortAddress;
 use orbweb_runtime::tasks::lock;
 
-/// Release 0.6 appends this to the protocol's name for a subscriber.
-const SUBSCRIBER_SUFFIX: &str = " subscriber";
 /// Beyond this size of all saved subscribers, further ones are closed. Each has its own copy of a shared message.
 const SUBSCRIBER_BYTES_MAX: usize = 64 << 20;
 
@@ -162,11 +160,7 @@ impl Handover {
     }
 
     pub(super) fn take_inherited(&self, protocol: PortProtocol) -> Vec<SuspendedConnection> {
-        lock(&self.0.inherited)
-            .extract_if(.., |it| {
-                it.saved.protocol.trim_end_matches(SUBSCRIBER_SUFFIX) == protocol.name()
-            })
-            .collect()
+        lock(&self.0.inherited).extract_if(.., |it| it.saved.protocol == protocol.name()).collect()
     }
 
     /// Closes the inherited connections of ports that this process doesn't serve.

@@ -56,9 +56,9 @@ pub(crate) enum Work {
     Parts(Vec<PlanPart>),
     /// The request is large, so these values have its parts.
     Uploaded(Vec<ValueKey>),
-    /// `Commands` that are all scripts, in the form that release 0.6 knows.
+    /// `Commands` that are all scripts. Only release 0.7 sends this.
     Batch(Vec<RemoteCall>),
-    /// The parts of several commands that share one commit. Release 0.6 declines this.
+    /// The parts of several commands that share one commit.
     Commands(Vec<Vec<PlanPart>>),
 }
 
@@ -82,30 +82,13 @@ pub(crate) enum RemoteReply {
 }
 
 impl Work {
-    /// The oldest form that can carry these commands.
     fn of_commands(mut commands: Vec<Vec<PlanPart>>) -> Self {
-        if commands.len() == 1 {
-            return Self::Parts(commands.remove(0));
-        } else if !commands.iter().all(|parts| matches!(parts[..], [PlanPart::Script(_)])) {
-            return Self::Commands(commands);
-        }
-
-        let script = |part| if let PlanPart::Script(call) = part { Some(call) } else { None };
-        Self::Batch(commands.into_iter().flatten().filter_map(script).collect())
+        if commands.len() == 1 { Self::Parts(commands.remove(0)) } else { Self::Commands(commands) }
     }
 }
 
 impl RemoteReply {
-    /// Turns `Script` into `Parts`.
-    fn into_parts(self) -> Self {
-        if let Self::Script(effects) = self {
-            Self::Parts(vec![PartResult::Script(effects)])
-        } else {
-            self
-        }
-    }
-
-    /// The reverse, for a command that is one script.
+    /// Turns the `Parts` of a command that is one script into `Script`.
     pub(crate) fn into_script(mut self) -> Self {
         if let Self::Parts(results) = &mut self
             && let Some(PartResult::Script(effects)) = results.pop()

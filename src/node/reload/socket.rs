@@ -24,13 +24,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 fn address(pid: u32) -> io::Result<net::SocketAddr> {
     match std::fs::metadata("/proc/self/ns/pid") {
         Ok(namespace) => abstract_address(&format!("{}/{pid}", namespace.ino())),
-        Err(_) => address_without_namespace(pid),
+        Err(_) => abstract_address(&pid.to_string()),
     }
-}
-
-/// The address of a node of release 0.6, or of one without `/proc`.
-fn address_without_namespace(pid: u32) -> io::Result<net::SocketAddr> {
-    abstract_address(&pid.to_string())
 }
 
 fn abstract_address(process: &str) -> io::Result<net::SocketAddr> {
@@ -83,11 +78,10 @@ pub(in crate::node) fn respond(mut caller: UnixStream, result: &ReloadResult) {
 
 /// Makes the node with this process id reload its configuration.
 pub async fn request_reload(pid: u32) -> anyhow::Result<ReloadResult> {
-    let connect = |address| net::UnixStream::connect_addr(&address);
-    let stream = address(pid)
-        .and_then(connect)
-        .or_else(|_| address_without_namespace(pid).and_then(connect));
-    let stream = stream.with_context(|| format!("process {pid} is no running node of release 0.6 or later on Linux; SIGHUP reloads any node"))?;
+    let stream = address(pid).and_then(|address| net::UnixStream::connect_addr(&address));
+    let stream = stream.with_context(|| {
+        format!("process {pid} is no running node on Linux; SIGHUP reloads any node")
+    })?;
     stream.set_nonblocking(true)?;
     let mut stream = UnixStream::from_std(stream)?;
     ensure!(

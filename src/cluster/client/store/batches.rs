@@ -5,8 +5,8 @@ use smallvec::{SmallVec, smallvec};
 use super::{LocalReader, Store, StoreError, Withdrawal};
 use orbweb_delivery::event::Reply;
 use orbweb_protocol::value::{
-    ScriptRequest, StepOutcome, ValueEdit, ValueKey, ValueQuery, ValueRead, ValueReply,
-    ValueRequest, ValueResponse, ValueStep, WriteBatch, run_reads,
+    ScriptRequest, StepOutcome, ValueKey, ValueQuery, ValueRead, ValueReply, ValueRequest,
+    ValueResponse, ValueStep, WriteBatch, run_reads,
 };
 
 type Outcomes = SmallVec<[StepOutcome; 1]>;
@@ -47,11 +47,7 @@ impl Store {
     /// one. Only the last may have a [rest](StepOutcome::rest).
     pub async fn read_batch(&self, steps: &[&ValueStep]) -> Result<Outcomes, StoreError> {
         if steps.len() > 1 {
-            match Box::pin(self.read_several(steps)).await {
-                // An owner of release 0.6 answers all or none.
-                Err(StoreError::TooLarge) => {}
-                result => return result,
-            }
+            return Box::pin(self.read_several(steps)).await;
         }
         Ok(smallvec![self.read_step(steps[0]).await?])
     }
@@ -63,25 +59,13 @@ impl Store {
             return Ok(outcomes.into());
         }
 
-        let extract =
-            |reply| if let Reply::Value(response) = reply { Some(response) } else { None };
-        let reads_members = steps.iter().any(|step| matches!(step.edit, ValueEdit::Collection(_)));
-        match self.query(ValueQuery::Batch { keys, reads }, extract).await? {
-            ValueResponse::Outcomes(outcomes) if !outcomes.is_empty() => Ok(outcomes.into()),
-            ValueResponse::States(states) if !reads_members => {
-                Ok(states.into_iter().map(StepOutcome::from).collect())
+        self.query(ValueQuery::Batch { keys, reads }, |reply| match reply {
+            Reply::Value(ValueResponse::Outcomes(outcomes)) if !outcomes.is_empty() => {
+                Some(outcomes.into())
             }
-            // Release 0.6 reads several collections at one moment only in a transaction.
-            _ => {
-                let mut batch = WriteBatch::default();
-                batch.push(steps.iter().copied().cloned());
-                match self.run(batch.transaction).await {
-                    Ok(None) | Err(StoreError::OutcomeUnknown) => Err(StoreError::ReadTimeout),
-                    Ok(Some(outcomes)) => Ok(outcomes),
-                    Err(error) => Err(error),
-                }
-            }
-        }
+            _ => None,
+        })
+        .await
     }
 
     fn run_reads_locally(

@@ -30,17 +30,16 @@ impl Store {
     }
 
     /// Reads a page, and returns it with its version. The owner tries to serve all pages of one `reader` from one
-    /// version. An owner of release 0.6 doesn't, and names none.
+    /// version.
     pub fn read_members(
         &self,
         key: &ValueKey,
         op: &CollectionOp,
         reader: u64,
-    ) -> StoreFuture<(StepOutcome, Option<ValueVersion>)> {
+    ) -> StoreFuture<(StepOutcome, ValueVersion)> {
         let query = ValueQuery::Page { key: key.clone(), op: op.clone().into(), reader };
         self.query(query, |reply| match reply {
-            Reply::Value(ValueResponse::Page(page, version)) => Some((page, Some(*version))),
-            Reply::Value(ValueResponse::Outcome(page)) => Some((page, None)),
+            Reply::Value(ValueResponse::Page(page, version)) => Some((page, *version)),
             _ => None,
         })
     }

@@ -186,34 +186,24 @@ fn a_new_link_restores_a_node_that_was_declared_dead() {
     assert_eq!(fixture.run_for(3_000).view.len(), 3, "it re-enters the view after the usual delay");
 }
 
-/// The snapshot of `a` just after `c` has returned, which `b` has lost, too. `b` supports this protocol version.
-fn snapshot_after_blip(version: u16) -> Snapshot {
+/// The snapshot of `a` just after `c` has returned, which `b` has lost, too.
+fn snapshot_after_blip() -> Snapshot {
     let mut fixture = fixture();
-    let (a, b) = (&mut fixture.member_tracker.me, &mut fixture.observations[0].member);
-    Arc::make_mut(a).metadata.protocol = PROTOCOL_OF_DAMPED_STANDBY.into();
-    Arc::make_mut(b).metadata.protocol = version.into();
     fixture.run_for(1_000);
 
-    let mut c = fixture.observations.pop().expect("two peers");
+    let c = fixture.observations.pop().expect("two peers");
     let distrusted = fixture.run_for(1_000).me().expect("itself").metadata.distrusted.clone();
     Arc::make_mut(&mut fixture.observations[0].member).metadata.distrusted = distrusted;
-    Arc::make_mut(&mut c.member).metadata.protocol = PROTOCOL_OF_DAMPED_STANDBY.into();
     fixture.observations.push(c);
     fixture.run_for(100)
 }
 
 #[test]
 fn a_damped_member_is_on_standby() {
-    let snapshot = snapshot_after_blip(PROTOCOL_OF_DAMPED_STANDBY);
+    let snapshot = snapshot_after_blip();
     let c = &snapshot.members[2];
     assert_eq!((snapshot.view.len(), snapshot.view.standby()), (3, &[c.id.incarnation][..]));
     assert_eq!(snapshot.impairment(c), Some(Impairment::Flaps));
-}
-
-#[test]
-fn beside_release_0_6_a_damped_member_is_outside_the_view() {
-    let snapshot = snapshot_after_blip(PROTOCOL_OF_DAMPED_STANDBY - 1);
-    assert_eq!((snapshot.members.len(), snapshot.view.len()), (3, 2));
 }
 
 /// `a` has lost `b` and `c`, and gossip has rediscovered `b`. Also returns the observation of `c`.

@@ -49,8 +49,8 @@ async fn disjoint_version_ranges_are_refused_with_both_ranges() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_of_release_0_5_is_refused_with_the_advice_to_upgrade_through_0_6() {
-    let (released, current) = (5..=6, PROTOCOL_MIN..=PROTOCOL_MAX);
+async fn a_node_of_release_0_6_is_refused_with_the_advice_to_upgrade_through_0_7() {
+    let (released, current) = (6..=7, PROTOCOL_MIN..=PROTOCOL_MAX);
     for (running, joining) in [(released.clone(), current.clone()), (current, released)] {
         let secret = Secret::generate();
         let a = NodeBuilder::new("a", &secret).with(|config| config.versions = running).start();
@@ -58,7 +58,7 @@ async fn a_node_of_release_0_5_is_refused_with_the_advice_to_upgrade_through_0_6
         b.dial(&a);
         let (refusal, is_fatal) = b.wait_for_refusal().await;
         let text = refusal.to_string();
-        assert!(is_fatal && text.ends_with("; upgrade all nodes to release 0.6 first"), "{text}");
+        assert!(is_fatal && text.ends_with("; upgrade all nodes to release 0.7 first"), "{text}");
     }
 }
 

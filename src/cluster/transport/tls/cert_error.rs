@@ -26,12 +26,6 @@ pub enum CertError {
         "is missing an extended key usage: serverAuth, and clientAuth for nodes of older versions"
     )]
     KeyUsage,
-    /// It is missing the DNS name [`SERVER_NAME`](super::SERVER_NAME), which nodes of older versions require.
-    #[error(
-        "is missing the DNS name {}, which nodes of older versions require",
-        super::SERVER_NAME
-    )]
-    DnsName,
     /// The peer presented no certificate.
     #[error("is missing")]
     Missing,
@@ -50,9 +44,6 @@ impl CertError {
             AlertDescription::UnknownCA | AlertDescription::DecryptError => Some(Self::UnknownCa),
             AlertDescription::UnsupportedCertificate => Some(Self::KeyUsage),
             AlertDescription::CertificateRequired => Some(Self::Missing),
-            AlertDescription::BadCertificate if text.contains("not valid for name") => {
-                Some(Self::DnsName)
-            }
             _ => None,
         }
     }
@@ -102,7 +93,6 @@ mod tests {
     fn rustls_errors_become_messages_with_dates() {
         let at = |seconds| UnixTime::since_unix_epoch(std::time::Duration::from_secs(seconds));
         let (time, earlier) = (at(1_800_000_000), at(1_700_000_000));
-        let name = ServerName::try_from(super::super::SERVER_NAME).unwrap();
         let cases = [
             (
                 CertificateError::ExpiredContext { time, not_after: earlier },
@@ -115,10 +105,6 @@ mod tests {
             (CertificateError::Expired, "has expired, or is not valid yet"),
             (CertificateError::UnknownIssuer, "signed by a CA"),
             (CertificateError::InvalidPurpose, "is missing an extended key usage"),
-            (
-                CertificateError::NotValidForNameContext { expected: name, presented: vec![] },
-                "is missing the DNS name node.orbweb.internal",
-            ),
         ];
         for (error, expected) in cases {
             let text = describe(error).unwrap();

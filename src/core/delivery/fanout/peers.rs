@@ -8,7 +8,7 @@ use crate::peer_table::{Peer, PeerTable};
 use orbweb_members::departures::DEPARTURE_TTL_MS;
 use orbweb_members::roster::{Observation, Roster, Standing, Timeouts};
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::peer::{FanoutMessage, Lane, PROTOCOL_OF_MISSED_CHANNELS, PeerFrame};
+use orbweb_protocol::peer::{FanoutMessage, Lane, PeerFrame};
 use orbweb_protocol::reliable_channel::{ChannelEvent, Packet, ReliableChannel};
 use orbweb_protocol::time::Millis;
 
@@ -215,16 +215,14 @@ impl Peer for FanoutPeer {
 }
 
 impl FanoutPeer {
-    /// Notifies a live node of its channels that have a gap. The cluster's version includes its own only once it is live.
+    /// Notifies a live node of its channels that have a gap.
     fn report_missed(&mut self, cx: &Context<'_>) {
         if self.standing != Standing::Live {
             return;
         }
 
         let reports = self.missed.take_reports(cx.ownership);
-        if cx.ownership.cluster_state().protocol_version >= PROTOCOL_OF_MISSED_CHANNELS
-            && !is_disabled(Rule::ReportMissedChannels)
-        {
+        if !is_disabled(Rule::ReportMissedChannels) {
             for channels in reports {
                 self.channel.push(FanoutMessage::Missed(channels));
             }

@@ -93,10 +93,7 @@ impl PendingQuery {
         self.epoch = context.ownership.promised(self.to.slot);
         let Destination { slot, channel, options } = self.to.clone();
         let epoch = self.epoch;
-        let mut query = self.query.clone();
-        if let Query::Values(values) = &mut query {
-            values.downgrade(context.ownership.cluster_state().protocol_version);
-        }
+        let query = self.query.clone();
         let frame = PeerFrame::Query { number, slot, epoch, channel, options, query };
         context.out.send(owner, Lane::Data, frame);
     }

@@ -40,10 +40,7 @@ impl Operations {
         context: &mut Context<'_>,
     ) {
         let epoch = context.ownership.promised(slot);
-        for mut operation in self.prepare_send(slot, range, epoch, owner, context.now) {
-            if let OperationBody::Values(values) = &mut operation.body {
-                values.downgrade(context.ownership.cluster_state().protocol_version);
-            }
+        for operation in self.prepare_send(slot, range, epoch, owner, context.now) {
             context.out.send(owner, Lane::Data, PeerFrame::Operation(operation));
         }
     }

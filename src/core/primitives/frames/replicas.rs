@@ -7,13 +7,6 @@ use serde::{Deserialize, Serialize, Serializer};
 use super::slots::{RangeTerm, SlotRange};
 use crate::ids::{Epoch, Incarnation, NodeId};
 
-/// The first protocol version in which a replica set says how long its slots have waited for it.
-pub const PROTOCOL_OF_REPLICA_WAIT: u16 = 8;
-/// The first protocol version that has [`LossTracking`].
-pub const PROTOCOL_OF_LOSSES: u16 = 8;
-/// The first protocol version in which a node can recall the promises of the members.
-pub const PROTOCOL_OF_RECALL: u16 = 8;
-
 /// The nodes that store every change of a slot's registered data that is committed while this set is the latest.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ReplicaSet {

@@ -47,7 +47,6 @@ pub(super) fn requests() -> Vec<PeerFrame> {
         up_to: Some(InterestBound { channel: inbox(), client: None }),
     };
     frames.extend([
-        PeerFrame::Fanout { slot, channel: channel(), message: message(), forwarded: false },
         PeerFrame::Unsubscribe { slot, channel: channel(), client: CLIENT, detach: true },
         PeerFrame::Digest { slots: vec![SlotDigest { slot, digest: u64::MAX }] },
         PeerFrame::Interest { interest, span },
@@ -129,7 +128,7 @@ pub(super) fn control_commands() -> Vec<PeerFrame> {
 pub(super) fn ownership() -> Vec<PeerFrame> {
     let slot = SLOT;
     let range = RangeTerm { slots: SlotRange { first: Slot(3), last: slot }, term: 7 };
-    let (term, digest) = (SlotTerm { slot, term: 7 }, SlotDigest { slot, digest: 99 });
+    let digest = SlotDigest { slot, digest: 99 };
     let last = LastPosition { channel: channel(), position: POSITION };
     let tail = SlotTail {
         slot,
@@ -174,7 +173,6 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
     vec![
         PeerFrame::Replicated { slots: vec![TailAck { revoked_snapshot: Some(2), ..ack }] },
         PeerFrame::Owned { slots: vec![range], is_preferred_owner: true },
-        PeerFrame::Prepare { claim: 4, attempt: 1, slots: vec![range], live_hash: None },
         PeerFrame::Promise(ClaimResponse {
             predecessors: vec![],
             claim: 4,
@@ -251,8 +249,6 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
         PeerFrame::Fenced { slots: vec![SlotEpoch { slot, epoch: EPOCH }] },
         PeerFrame::Follow { slots: vec![follow_request] },
         PeerFrame::Followed { slots: vec![FollowAck { slot, term: 7, number: 2 }] },
-        PeerFrame::LeaseRequest { number: 11, slots: vec![term] },
-        PeerFrame::LeaseGrant { number: 11, slots: vec![term] },
         PeerFrame::NodeLeaseRequest { number: 11, slots: vec![range] },
         PeerFrame::NodeLeaseGrant {
             number: 11,
@@ -272,7 +268,7 @@ pub(super) fn ownership() -> Vec<PeerFrame> {
         PeerFrame::GatewayWorker { packet: Bytes::from_static(b"letter") },
         PeerFrame::AdminQuery { number: 14, query: Bytes::from_static(b"\"survey\"") },
         PeerFrame::Bus { packet: Bytes::from_static(b"letter") },
-        PeerFrame::Prepare { claim: 4, attempt: 1, slots: vec![range], live_hash: Some(0xfeed) },
+        PeerFrame::Prepare { claim: 4, attempt: 1, slots: vec![range], live_hash: 0xfeed },
         PeerFrame::Promise(ClaimResponse {
             predecessors: vec![],
             claim: 4,
@@ -338,7 +334,6 @@ pub(super) fn refusals() -> Vec<Refusal> {
         Refusal::Accepted { yours: 1, ours: 2 },
         Refusal::Cluster { yours: "one".into(), ours: "other".into() },
         Refusal::Slots { yours: 16, ours: 16384 },
-        Refusal::Copies { yours: 1, ours: 2 },
         Refusal::AlreadyLinked,
         Refusal::SelfDial(NODE),
         Refusal::Other("busy".into()),

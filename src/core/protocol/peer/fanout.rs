@@ -11,8 +11,6 @@ use crate::ids::{Incarnation, Slot};
 use crate::message::{Message, PUBLICATION_OVERHEAD_BYTES};
 use crate::reliable_channel::ChannelMessage;
 
-/// The first version with [`FanoutMessage::Missed`].
-pub const PROTOCOL_OF_MISSED_CHANNELS: u16 = 8;
 /// The most channels that [`MissedChannels`] lists. It bounds the frame, and the memory for a node that never returns.
 pub const MISSED_CHANNELS_MAX: usize = 4_096;
 

@@ -19,8 +19,6 @@ pub const HISTORY_EPOCHS_MAX: usize = 16;
 /// Maximum number of epochs in the archive, which then takes 6 KiB. A table that was away for more epochs can't be
 /// compared, and is merged by key.
 pub const ARCHIVED_EPOCHS_MAX: usize = 256;
-/// The first protocol version whose snapshots have the archive.
-pub const PROTOCOL_OF_ARCHIVE: u16 = 8;
 /// Maximum number of origins in a history. It gains one when it is merged with a table that was created elsewhere.
 pub const HISTORY_ORIGINS_MAX: usize = 16;
 

@@ -13,9 +13,6 @@ pub const REVOCATIONS_MAX: usize = 64;
 /// Maximum size of a token id in bytes. It equals the gateway's limit.
 pub const TOKEN_ID_BYTES_MAX: usize = 255;
 
-/// The first protocol version in which nodes announce when revocations expire, and which slots have lost theirs.
-pub const PROTOCOL_OF_LOST_REVOCATIONS: u16 = orbweb_primitives::frames::PROTOCOL_OF_LOSSES;
-
 /// Keys of revocations and of positions start with this character.
 const RESERVED: char = '\0';
 const ISSUED_BEFORE_KEY: &str = "\0made before";

@@ -6,9 +6,6 @@ use smallvec::SmallVec;
 use super::{StepOutcome, Transaction, ValueEdit, ValueKey, ValueState, ValueStep};
 use crate::collection::{CollectionOp, PAGE_BYTES};
 
-/// The version that has batches, and reads of pages from one version of a collection.
-pub const PROTOCOL_OF_BATCHES: u16 = 8;
-
 /// Commands that share a commit. Each is atomic, but a merge after a partition treats them separately.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct WriteBatch {

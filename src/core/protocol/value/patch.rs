@@ -7,9 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{StepOutcome, StepStatus, StoredValue, VALUE_BYTES_MAX, ValueEdit, ValueStep};
 
-/// The version that can replicate patches other than appends.
-pub const PROTOCOL_OF_PATCHES: u16 = 8;
-
 /// Bytes that replace a part of a string. If the string ends before them, zeros fill the gap.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Patch {

@@ -28,8 +28,8 @@ pub struct IncomingPrepare<'a> {
     pub attempt: u32,
     /// The claimed slots, with their terms.
     pub ranges: &'a [RangeTerm],
-    /// The hash of the claimant's live nodes, if it accepts responses with omissions.
-    pub live_hash: Option<u64>,
+    /// The hash of the claimant's live nodes.
+    pub live_hash: u64,
 }
 
 /// What the application adds to a promise.
@@ -57,9 +57,8 @@ impl<A: Application> Replication<A> {
         local: LocalReports<impl Fn(Slot) -> Vec<Measured<A::Report>>>,
         cx: &mut Context<'_, A>,
     ) {
-        let same_live_nodes = prepare.live_hash.is_some_and(|hash| {
-            hash == cx.node.cluster.live_hash() || is_disabled(Rule::ListLiveNodes)
-        });
+        let same_live_nodes =
+            prepare.live_hash == cx.node.cluster.live_hash() || is_disabled(Rule::ListLiveNodes);
         let findings = self.promise_all(prepare, same_live_nodes, local.reports, cx);
         let is_unaffected = !local.has_waiters && findings.is_empty();
 
@@ -74,11 +73,9 @@ impl<A: Application> Replication<A> {
         last.last = true;
         last.live = live.into_iter().collect();
         last.failed = cx.node.departures.recent_failures(cx.now);
-        if prepare.live_hash.is_some() {
-            last.omissions = Some(ClaimOmissions { same_live_nodes, is_unaffected });
-            let claimed = prepare.ranges.iter().flat_map(|range| range.slots.iter());
-            last.replica_sets = self.known_sets(claimed, cx.now, cx.node);
-        }
+        last.omissions = Some(ClaimOmissions { same_live_nodes, is_unaffected });
+        let claimed = prepare.ranges.iter().flat_map(|range| range.slots.iter());
+        last.replica_sets = self.known_sets(claimed, cx.now, cx.node);
         if !last.replica_sets.is_empty() {
             last.predecessors.clone_from(&cx.node.disk.predecessors);
         }

@@ -90,14 +90,14 @@ impl<A: Application> Replication<A> {
 
     /// The sets of owned slots in the batches after this one.
     fn sets_after(&self, batch: u64, now: Millis, node: &Node<A>) -> Vec<Registration> {
-        let Node { cluster, registry, .. } = node;
+        let registry = &node.registry;
         let sets =
             registry.slots_after(batch).filter(|slot| self.slots.owns(*slot)).filter_map(|slot| {
                 let known = registry.get(slot)?;
                 Some((
                     slot,
                     known.set.clone(),
-                    (known.loss.as_deref(), registry.wait_to_send(slot, cluster, now)),
+                    (known.loss.as_deref(), registry.wait_to_send(slot, now)),
                 ))
             });
 
@@ -106,7 +106,7 @@ impl<A: Application> Replication<A> {
                 set,
                 slots: self.slots.terms(slots),
                 tracks_losses: registry.tracks_losses(),
-                loss_tracking: registry.loss_tracking(loss, cluster, now),
+                loss_tracking: registry.loss_tracking(loss, now),
                 waited_ms,
             });
         registrations.collect()
@@ -204,14 +204,14 @@ impl<A: Application> Replication<A> {
         now: Millis,
         node: &Node<A>,
     ) -> Vec<KnownReplicaSet> {
-        let Node { cluster, registry, disk, .. } = node;
+        let Node { registry, disk, .. } = node;
         if registry.is_empty() {
             return Vec::new();
         }
 
         let sets = slots.filter_map(|slot| {
             let known = registry.get(slot)?;
-            let waited_ms = registry.wait_to_send(slot, cluster, now);
+            let waited_ms = registry.wait_to_send(slot, now);
             let is_from_owner = known.is_from_owner && !self.voter.is_recalling();
             Some((slot, known.set.clone(), (is_from_owner, known.loss.as_deref(), waited_ms)))
         });
@@ -228,7 +228,7 @@ impl<A: Application> Replication<A> {
                 slots: ranges(slots),
                 is_from_owner,
                 tracks_losses: registry.tracks_losses(),
-                loss_tracking: registry.loss_tracking(loss, cluster, now),
+                loss_tracking: registry.loss_tracking(loss, now),
                 waited_ms,
             }
         });

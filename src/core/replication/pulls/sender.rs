@@ -5,7 +5,7 @@ use super::{CANCEL_PULL, NO_CLAIM, PartId, PullId, has_expired, rank_of};
 use crate::message::{ForSlot, Measured, Message};
 use crate::mutant::{Rule, is_disabled};
 use crate::node::Context;
-use crate::replicated::{NextPart, Recipient, Replicated};
+use crate::replicated::{NextPart, Replicated};
 use crate::slots::Slots;
 use crate::timeouts::FIRST_PART_TIMEOUT_MS;
 use crate::transit::ResponseTimer;
@@ -37,7 +37,7 @@ pub(crate) struct ServedPulls<A: Replicated> {
 #[derive(Debug)]
 struct ServedPull<A: Replicated> {
     id: PullId,
-    to: Recipient,
+    to: Incarnation,
     /// The lane of all its parts.
     lane: Lane,
     all_slots: Vec<Slot>,
@@ -81,7 +81,7 @@ impl<A: Replicated> ServedPulls<A> {
 
         let mut new = ServedPull {
             id,
-            to: Recipient { node: to, protocol_version: cx.node.cluster.protocol_version },
+            to,
             lane: Lane::Bulk,
             all_slots: summaries.iter().map(|summary| summary.slot).collect(),
             remaining_slots: summaries.into(),
@@ -109,7 +109,7 @@ impl<A: Replicated> ServedPulls<A> {
             return;
         }
 
-        let (node, slots) = (new.to.node, BTreeSet::from_iter(&new.all_slots));
+        let (node, slots) = (new.to, BTreeSet::from_iter(&new.all_slots));
         let is_superseded = |_: &_, old: &mut ServedPull<A>| {
             let is_earlier_claim = old.id.claim != NO_CLAIM && old.id.claim < new.id.claim;
             is_earlier_claim
@@ -268,7 +268,7 @@ impl<A: Replicated> ServedPull<A> {
 
         let PullId { claim, pull } = self.id;
         cx.send(
-            self.to.node,
+            self.to,
             self.lane,
             Message::Pulled { claim, pull, number: self.sent, parts, last: self.all_sent },
         );

@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use super::ReplicaSetRegistry;
 use super::waits::Age;
-use orbweb_members::state::ClusterState;
-use orbweb_primitives::frames::{KnownLoss, LossTracking, PROTOCOL_OF_LOSSES, ReplicaSet};
+use orbweb_primitives::frames::{KnownLoss, LossTracking, ReplicaSet};
 use orbweb_primitives::ids::{Incarnation, Slot};
 use orbweb_primitives::time::Millis;
 
-/// Release 0.6 doesn't say for how long it tracks losses, so the usual TTL is assumed. The owner of a change with a longer one
+/// A disk of release 0.6 doesn't say for how long losses are tracked, so the usual TTL is assumed. The owner of a change with a longer one
 /// announces it when it scans the slot.
 const UNKNOWN_TTL_MS: u64 = 30 * 24 * 3_600_000;
 /// An owner announces this fraction more than a change needs, so that most changes wait for no batch.
@@ -69,7 +68,7 @@ impl ReplicaSetRegistry {
         self.tracks_losses_until.unwrap_or_default()
     }
 
-    /// Records that the cluster tracks losses for this many milliseconds; `None` if release 0.6 reports it.
+    /// Records that the cluster tracks losses for this many milliseconds; `None` if the source doesn't say.
     pub(crate) fn track_losses(&mut self, ttl_ms: Option<u64>, now: Millis) {
         self.activate();
         let expires_at = now + ttl_ms.unwrap_or(UNKNOWN_TTL_MS);
@@ -101,7 +100,7 @@ impl ReplicaSetRegistry {
             return known.loss.as_ref().map(|loss| Loss::from_frame(loss, now).into());
         }
 
-        // Release 0.6 lists only the missing replicas, and not since when.
+        // Disks of release 0.6, and nodes of 0.7 that haven't observed their cluster yet, list only the missing replicas.
         let missing: Vec<Incarnation> = set.missing.iter().map(|it| it.incarnation).collect();
         (!missing.is_empty()).then(|| Loss::new(missing, self.tracks_losses_until(), now).into())
     }
@@ -114,16 +113,7 @@ impl ReplicaSetRegistry {
     }
 
     /// The record that other nodes get with a set that has this loss.
-    pub(crate) fn loss_tracking(
-        &self,
-        loss: Option<&Loss>,
-        cluster: &ClusterState,
-        now: Millis,
-    ) -> Option<LossTracking> {
-        if cluster.protocol_version < PROTOCOL_OF_LOSSES {
-            return None;
-        }
-
+    pub(crate) fn loss_tracking(&self, loss: Option<&Loss>, now: Millis) -> Option<LossTracking> {
         let ttl_ms = self.tracks_losses_until?.since(now);
         Some(LossTracking { ttl_ms, loss: loss.map(|loss| loss.to_frame(now)) })
     }

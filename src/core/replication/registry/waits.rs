@@ -2,8 +2,7 @@
 //! ends even if the slot changes its owner more often.
 use super::ReplicaSetRegistry;
 use crate::mutant::{Rule, is_disabled};
-use orbweb_members::state::ClusterState;
-use orbweb_primitives::frames::{PROTOCOL_OF_REPLICA_WAIT, ReplicaSet};
+use orbweb_primitives::frames::ReplicaSet;
 use orbweb_primitives::ids::Slot;
 use orbweb_primitives::time::Millis;
 
@@ -32,14 +31,8 @@ impl ReplicaSetRegistry {
     }
 
     /// The time to send with the set of a slot.
-    pub(crate) fn wait_to_send(
-        &self,
-        slot: Slot,
-        cluster: &ClusterState,
-        now: Millis,
-    ) -> Option<u64> {
-        let wait = self.get(slot)?.wait?;
-        (cluster.protocol_version >= PROTOCOL_OF_REPLICA_WAIT).then(|| wait.ms(now))
+    pub(crate) fn wait_to_send(&self, slot: Slot, now: Millis) -> Option<u64> {
+        Some(self.get(slot)?.wait?.ms(now))
     }
 
     /// Records that an owned slot has waited since a time, unless an earlier owner has started the wait. Returns whether

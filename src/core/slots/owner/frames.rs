@@ -40,10 +40,6 @@ impl Ownership {
             PeerFrame::Inquiry(inquiry) => self.handle_inquiry(from, inquiry, out),
             PeerFrame::Digest { slots } => self.compare_interest(from, &slots, now, out),
             PeerFrame::ComparePromises { slots } => self.compare_promises(from, &slots, now, out),
-            // These are sent only beside a node that is too old, and this node serves in no such cluster.
-            PeerFrame::Fanout { .. }
-            | PeerFrame::LeaseRequest { .. }
-            | PeerFrame::LeaseGrant { .. } => {}
             other => return self.handle_replication(from, other, now, out),
         }
         None

@@ -6,7 +6,6 @@ use super::waiters::Waiters;
 use crate::data::slot_data::NewPublication;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Position, StreamEpoch};
-use orbweb_protocol::message::PROTOCOL_OF_LOST_POSITIONS;
 use orbweb_protocol::peer::{Change, ForkGap};
 use orbweb_protocol::user::Stamp;
 
@@ -22,7 +21,7 @@ impl OwnedSlot<'_> {
         self.propose(change, cx)
     }
 
-    /// Adds gaps to a stream on all replicas. While nodes of release 0.6 run, only snapshots carry gaps.
+    /// Adds gaps to a stream on all replicas.
     pub(super) fn propose_gaps(
         &mut self,
         channel: &Channel,
@@ -32,7 +31,6 @@ impl OwnedSlot<'_> {
     ) {
         if let Some(stream) = self.data().and_then(|data| data.stream(channel))
             && !gaps.is_empty()
-            && cx.node.cluster.protocol_version >= PROTOCOL_OF_LOST_POSITIONS
         {
             let position = stream.position();
             self.propose(Change::Gaps { channel: channel.clone(), position, gaps, epoch }, cx);

@@ -11,29 +11,19 @@ use crate::data::slot_data::{SnapshotAssembler, SnapshotParts, change_bytes, sna
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{
-    Change, ChannelInterest, Lane, PROTOCOL_OF_ARCHIVE, PeerFrame, RecentChange, SlotInterest,
-    SlotPositions, SlotSnapshot, TableChange, ValueDelta,
+    Change, ChannelInterest, Lane, PeerFrame, SlotInterest, SlotPositions, SlotSnapshot,
 };
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::value::PROTOCOL_OF_PATCHES;
 use orbweb_replication::{
-    CommitRule, ForSlot, Measured, Message as ReplicationMessage, MessageOf, NextPart, Recipient,
+    CommitRule, ForSlot, Measured, Message as ReplicationMessage, MessageOf, NextPart,
     RegisteredData, Replicated, SummaryScope,
 };
-
-/// A snapshot that is being sent.
-#[derive(Debug)]
-pub(crate) struct OutgoingSnapshot {
-    parts: SnapshotParts,
-    /// The receiver can decode what this version has.
-    protocol_version: u16,
-}
 
 impl Replicated for Shared {
     type Data = AccountedData;
     type Change = Change;
     type Summary = SlotPositions;
-    type Snapshot = OutgoingSnapshot;
+    type Snapshot = SnapshotParts;
     type Part = SlotSnapshot;
     type Assembler = SnapshotAssembler;
     type Report = Vec<ChannelInterest>;
@@ -110,29 +100,16 @@ impl Replicated for Shared {
     fn snapshot(
         data: &AccountedData,
         known: SlotPositions,
-        to: Recipient,
+        to: Incarnation,
         now: Millis,
-    ) -> OutgoingSnapshot {
-        let Recipient { node, protocol_version } = to;
-        let is_decodable = |changes: &Vec<RecentChange>| {
-            protocol_version >= PROTOCOL_OF_PATCHES || !changes.iter().any(has_patches)
-        };
-        let changes = known
-            .table
-            .and_then(|table| data.values.changes_after(&table, node, now))
-            .filter(is_decodable);
-        OutgoingSnapshot {
-            parts: data.start_snapshot(known.slot, &known.streams, changes, now),
-            protocol_version,
-        }
+    ) -> SnapshotParts {
+        let changes = known.table.and_then(|table| data.values.changes_after(&table, to, now));
+        data.start_snapshot(known.slot, &known.streams, changes, now)
     }
 
-    fn next_part(snapshot: &mut OutgoingSnapshot, now: Millis) -> NextPart<SlotSnapshot> {
-        let mut part = snapshot.parts.next(now).expect("no part is asked for after the last");
-        if snapshot.protocol_version < PROTOCOL_OF_ARCHIVE {
-            part.set_archive(Vec::new());
-        }
-        NextPart { bytes: snapshot_bytes(&part), part, is_last: snapshot.parts.is_empty() }
+    fn next_part(parts: &mut SnapshotParts, now: Millis) -> NextPart<SlotSnapshot> {
+        let part = parts.next(now).expect("no part is asked for after the last");
+        NextPart { bytes: snapshot_bytes(&part), part, is_last: parts.is_empty() }
     }
 
     #[inline]
@@ -145,7 +122,7 @@ impl Replicated for Shared {
 fn to_frame(message: MessageOf<Shared>) -> PeerFrame {
     match message {
         ReplicationMessage::Prepare { claim, attempt, slots, live_hash } => {
-            PeerFrame::Prepare { claim, attempt, slots, live_hash: Some(live_hash) }
+            PeerFrame::Prepare { claim, attempt, slots, live_hash }
         }
         ReplicationMessage::Promise(part) => PeerFrame::Promise(
             part.map_reports(|it| SlotInterest { slot: it.slot, channels: it.value }),
@@ -191,10 +168,4 @@ fn to_frame(message: MessageOf<Shared>) -> PeerFrame {
 /// On the wire, each of these names its own slot.
 fn values_of<T>(items: Vec<ForSlot<T>>) -> Vec<T> {
     items.into_iter().map(|item| item.value).collect()
-}
-
-/// Whether a node that was rolled back since a change couldn't decode it.
-fn has_patches(recent: &RecentChange) -> bool {
-    let TableChange::Values(change, ..) = &recent.change else { return false };
-    change.deltas.iter().any(|delta| matches!(delta, ValueDelta::Patch { .. }))
 }

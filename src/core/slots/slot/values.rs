@@ -26,7 +26,7 @@ use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{Change, Outcome, ReplySnapshot, ValuesSnapshot};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
-use orbweb_protocol::value::{PROTOCOL_OF_PATCHES, ValueKey, ValueRequest};
+use orbweb_protocol::value::{ValueKey, ValueRequest};
 use orbweb_replication::SetPhase;
 use orbweb_values::execution::{Executed, Execution, WriteMode};
 use orbweb_values::large_write::{Parts, set_index};
@@ -165,7 +165,6 @@ impl OwnedValues<'_, '_> {
             is_partial: cx.node.has_missing_replicas(self.0.id),
             needs_tombstones: needs_tombstones(self.0.id, cx.now, cx.node),
             reports_expiry: cx.node.app.memory.value_settings.reports_expiry,
-            allows_patches: cx.node.cluster.protocol_version >= PROTOCOL_OF_PATCHES,
             set_chosen_at: Stamp { epoch: self.0.epoch, index: self.0.owner.set_chosen_at() },
         }
     }

@@ -13,7 +13,7 @@ use orbweb_protocol::value::{Patch, PatchLog, StepOutcome, StoredValue, ValueKey
 
 /// Values count as at least this long, the length of any integer. So an increment never makes the data grow.
 const INTEGER_BYTES: usize = 20;
-/// A shorter string is replicated as a whole. That costs little, and release 0.6 can read it from the disk.
+/// A shorter string is replicated as a whole, which costs little.
 const PATCHED_BYTES_MIN: usize = 64 << 10;
 
 /// A value with the changes of a request.
@@ -140,7 +140,7 @@ impl Draft {
         members.map_or(0, |members| members.edits.removed_bytes)
     }
 
-    pub(super) fn into_write(mut self, allows_update: bool, allows_patches: bool) -> Write {
+    pub(super) fn into_write(mut self, allows_update: bool) -> Write {
         let ttl_ms = self.value.as_ref().and_then(|value| value.ttl_ms);
         if let Some(members) = self.members.take() {
             return Write::Members(members, ttl_ms);
@@ -160,7 +160,7 @@ impl Draft {
             }
 
             let patch_bytes: usize = patches.iter().map(Patch::size_bytes).sum();
-            if allows_patches && stored_len >= patch_bytes.max(PATCHED_BYTES_MIN) {
+            if stored_len >= patch_bytes.max(PATCHED_BYTES_MIN) {
                 return Write::Patch(patches.to_vec(), ttl_ms);
             }
         }

@@ -230,7 +230,6 @@ impl EventLoop {
             Ok(Envelope::Died { request_id, node, generation }) => {
                 (request_id, self.backups.store.handle_vote_request(node, generation))
             }
-            Ok(Envelope::Resume { request_id, .. }) => (request_id, true),
             Ok(Envelope::ResumeRequest { request_id, request }) => {
                 let response = self.handle_resume_request(request);
                 self.rpc.send(from, Envelope::ResumeResponse { request_id, response }.encode());

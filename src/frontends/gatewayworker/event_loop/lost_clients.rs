@@ -11,8 +11,8 @@ use super::backup::RESPONSE_TIMEOUT;
 use super::{EventLoop, EventLoopRef};
 use crate::backup::{ClientBackup, Cluster};
 use crate::resume::{
-    Checkpoint, ClientRef, Login, LostClient, LostClients, PROTOCOL_OF_CHECKPOINTS, ResumeRequest,
-    ResumeResponse, Withdrawal,
+    Checkpoint, ClientRef, Login, LostClient, LostClients, ResumeRequest, ResumeResponse,
+    Withdrawal,
 };
 use crate::roster::{FAILURE_TIMEOUT, Standing};
 use orbweb_config::Resume;
@@ -34,16 +34,13 @@ pub(super) struct Resumption {
     handovers: Vec<(LostClient, oneshot::Sender<()>)>,
     /// Wakes all logins that wait for responses when the live nodes change.
     pub(super) nodes_changed: Rc<Notify>,
-    /// Whether the backup node gets checkpoints.
-    sends_checkpoints: bool,
     accounted_bytes: usize,
 }
 
 impl EventLoop {
-    /// Whether logins continue lost clients. Nodes of release 0.6 report no withdrawals, so none does beside them.
+    /// Whether logins continue lost clients.
     pub(super) fn resumes(&self) -> bool {
         self.settings.resume != Resume::Off
-            && self.rpc.transport.protocol_version() >= PROTOCOL_OF_CHECKPOINTS
     }
 
     pub(super) fn live_nodes(&self) -> BTreeSet<Incarnation> {
@@ -223,20 +220,14 @@ impl EventLoop {
         }
     }
 
-    /// Expires lost clients, and notices the end of an upgrade. Call it about once a second.
+    /// Expires lost clients. Call it about once a second.
     pub(crate) fn maintain_lost_clients(&mut self) {
         let resumes = self.resumes();
-        let Resumption { lost, accounted_bytes, sends_checkpoints, .. } = &mut self.resumption;
-        // Logins beside an older node claim nothing, and their predecessors must not wait for a later one.
+        let Resumption { lost, accounted_bytes, .. } = &mut self.resumption;
+        // Without resumption, no login claims a lost client.
         let ttl = if resumes { self.settings.session_ttl } else { Duration::ZERO };
         lost.expire(ttl, Instant::now());
         self.writes.account(accounted_bytes, lost.bytes());
-
-        if std::mem::replace(sends_checkpoints, resumes) != resumes {
-            for id in self.clients.by_id.keys() {
-                self.backup_updates.mark_dirty(*id);
-            }
-        }
     }
 }
 

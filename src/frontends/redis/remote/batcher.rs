@@ -168,7 +168,7 @@ impl Sender {
             && let Some(Submission { commands, caller, .. }) = self.waiting.pop_front()
         {
             let own = replies.drain(..commands.len().min(replies.len()));
-            let _gone = caller.send(own.map(RemoteReply::into_parts).collect());
+            let _gone = caller.send(own.collect());
         }
     }
 

@@ -19,20 +19,6 @@ fn golden_line<T: Serialize + DeserializeOwned + Debug>(sample: &Value) -> Strin
 }
 
 #[test]
-fn only_a_mixed_batch_needs_a_form_that_release_0_6_lacks() {
-    let script = json!({"Script": {
-        "hash": vec![7; 20], "keys": [], "argv": [], "database": 1, "rights": [true, true, true], "may_write": true,
-    }});
-    let command = json!({"Database": {"args": ["DBSIZE"], "database": 1, "now_ms": 5}});
-    let work =
-        |commands: Value| Work::of_commands(serde_json::from_str(&commands.to_string()).unwrap());
-
-    assert!(matches!(work(json!([[script, command]])), Work::Parts(_)));
-    assert!(matches!(work(json!([[script], [script]])), Work::Batch(_)));
-    assert!(matches!(work(json!([[script], [command]])), Work::Commands(_)));
-}
-
-#[test]
 fn requests_and_replies_match_release_0_5() {
     let key = json!([KeySpace::Database(1), "key"]);
     let script = json!({

@@ -6,8 +6,6 @@ mod database;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::OpResult;
 use super::commit::{commit, partial_write_error, read_keys};
 use crate::errors::WRONG_TYPE;
@@ -100,22 +98,6 @@ impl OverlayEntry {
             return elements.extend_from_slice(more);
         }
         self.edits.push(edit);
-    }
-
-    /// Makes its edits write a patched string as a whole, because an owner of release 0.6 knows no patches.
-    fn replace_patches(&mut self) {
-        self.apply_patches();
-        if !self.edits.iter().any(|edit| matches!(edit, ValueEdit::Patch(_))) {
-            return;
-        }
-
-        for edit in self.edits.iter_mut().filter(|edit| matches!(edit, ValueEdit::Patch(_))) {
-            // The next edit may set the TTL of a value that the patch has created.
-            *edit = ValueEdit::Set(Bytes::new(), Ttl::Unchanged);
-        }
-        if let Some(StoredValue { bytes, collection: None, .. }) = &self.state.value {
-            self.edits.push(ValueEdit::Set(bytes.clone(), Ttl::Unchanged));
-        }
     }
 
     /// Deletes the value, whatever it was, and returns its size.
@@ -396,7 +378,7 @@ impl ValueOverlay {
         self.check_size()?;
         let (mut guards, mut steps) = (Vec::new(), Vec::new());
         for (key, mut entry) in self.keys {
-            entry.replace_patches();
+            entry.apply_patches();
             guards.push(ValueGuard { key: key.clone(), version: entry.state.version });
             // A request carries neither a collection of another slot nor a large one.
             let is_copy = matches!(entry.edits.first(), Some(ValueEdit::CopyCollection(it)) if store.slot(it) != store.slot(&key));

@@ -202,7 +202,7 @@ pub(crate) fn setrange(call: &ValueCall<'_>) -> PlanResult {
         return Err(string_too_long());
     }
 
-    // An owner of release 0.6 couldn't run it as a plain step.
+    // A short patch can fill a large gap. A job counts those bytes, and a batch of plain steps doesn't.
     let step = call.step(ValueEdit::Patch(patch))?;
     Ok(ValuePlan::read_modify_write(vec![step.key.clone()], move |values| {
         Ok(ReplyKind::Number.build(std::iter::once(values.run(&step))))

@@ -3,10 +3,10 @@ use super::*;
 use orbweb_protocol::peer::{RangeTerm, SlotRange};
 
 /// A claim of alice's slot.
-fn prepare(live: Option<u64>) -> PeerFrame {
+fn prepare(live_hash: u64) -> PeerFrame {
     let slot = alice().slot(SLOTS);
     let slots = vec![RangeTerm { slots: SlotRange { first: slot, last: slot }, term: 50 }];
-    PeerFrame::Prepare { claim: 1, attempt: 0, slots, live_hash: live }
+    PeerFrame::Prepare { claim: 1, attempt: 0, slots, live_hash }
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn a_promise_lists_the_live_nodes_unless_the_claimant_sees_the_same_ones() {
     let mut mesh = Mesh::new();
     let [_, claimant, receiver] = mesh.roles();
     let same = mesh.machines[&receiver].ownership().cluster_state().live_hash();
-    let responses = [Some(same), Some(same ^ 1), None].map(|live| {
+    let responses = [same, same ^ 1].map(|live| {
         mesh.inject_frame(receiver, claimant, prepare(live)).into_iter().find_map(|frame| {
             match frame {
                 PeerFrame::Promise(it) => {
@@ -49,7 +49,7 @@ fn a_promise_lists_the_live_nodes_unless_the_claimant_sees_the_same_ones() {
             }
         })
     });
-    assert_eq!(responses, [(0, Some(true)), (3, Some(false)), (3, None)].map(Some));
+    assert_eq!(responses, [(0, Some(true)), (3, Some(false))].map(Some));
 }
 
 /// A grantor is a node that confirms an owner by granting it a read lease.
@@ -59,8 +59,7 @@ fn a_grantor_fences_a_former_owner_unless_the_claimant_contacts_it_directly() {
         let mut mesh = Mesh::new();
         let [_, claimant, grantor] = mesh.roles();
         let hash = mesh.machines[&grantor].ownership().cluster_state().live_hash();
-        let sent =
-            mesh.inject_frame(grantor, claimant, prepare(Some(hash ^ u64::from(!sees_same))));
+        let sent = mesh.inject_frame(grantor, claimant, prepare(hash ^ u64::from(!sees_same)));
         assert_eq!(sent.iter().any(|frame| matches!(frame, PeerFrame::Fenced { .. })), !sees_same);
     }
 }

@@ -2,7 +2,7 @@
 use super::*;
 use crate::fanout::PUBLICATION_TTL_MS;
 use orbweb_members::departures::DEPARTURE_TTL_MS;
-use orbweb_protocol::peer::{MISSED_CHANNELS_MAX, PROTOCOL_OF_MISSED_CHANNELS};
+use orbweb_protocol::peer::MISSED_CHANNELS_MAX;
 
 const ACKNOWLEDGED: Reply = Reply::Published { position: None, copies: 0 };
 
@@ -302,22 +302,6 @@ fn if_too_many_channels_have_lost_publications_all_subscribers_of_the_node_learn
 
     resume(&mut mesh, machine);
     assert_eq!(mesh.gaps, [(third, news())]);
-}
-
-#[test]
-fn beside_release_0_6_no_gap_is_reported() {
-    let (mut mesh, nodes @ [_, successor, third]) = cluster();
-    subscribe(&mut mesh, third);
-    let machine = stall(&mut mesh, third);
-    flood(&mut mesh, successor);
-
-    mesh.machines.insert(third, machine);
-    let protocol_version = PROTOCOL_OF_MISSED_CHANNELS - 1;
-    let mixed = ClusterState { protocol_version, ..mesh.cluster_state(&nodes, &[]) };
-    mesh.set_cluster_state(&nodes, &mixed);
-    mesh.run(1_000);
-    publish(&mut mesh, successor, "later");
-    assert_eq!((received(&mesh, third), mesh.gaps.len()), (vec!["later"], 0));
 }
 
 #[test]

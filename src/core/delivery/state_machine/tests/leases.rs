@@ -113,7 +113,7 @@ fn a_lease_does_not_cover_a_slot_that_was_won_without_its_grantor() {
     let (mut mesh, all @ [former_owner, owner, grantor, ..]) = five_nodes_without_values();
     let slot = alice().slot(SLOTS);
     let slots = vec![RangeTerm { slots: SlotRange { first: slot, last: slot }, term: 50 }];
-    let prepare = PeerFrame::Prepare { claim: 1, attempt: 0, slots, live_hash: None };
+    let prepare = PeerFrame::Prepare { claim: 1, attempt: 0, slots, live_hash: 0 };
     mesh.inject_frame(grantor, Incarnation(9), prepare);
     // The grantor gets all lease requests, and nothing else.
     mesh.lose_if = Box::new(move |sent| {

@@ -223,7 +223,7 @@ fn a_replica_promised_to_a_failed_claimant_still_reaches_the_owner() {
     assert_eq!(orphans(&mesh), 0);
     let (dead, term) = (Incarnation(99), 50);
     let slots = vec![RangeTerm { slots: SlotRange { first: slot, last: slot }, term }];
-    let prepare = PeerFrame::Prepare { claim: 1, attempt: 1, slots, live_hash: None };
+    let prepare = PeerFrame::Prepare { claim: 1, attempt: 1, slots, live_hash: 0 };
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Fenced { .. });
     mesh.inject(third, Event::Frames { from: dead, frames: vec![prepare] });
     mesh.run(100);
@@ -605,7 +605,7 @@ fn an_owner_requests_no_lease_for_a_slot_that_it_loses_in_the_same_batch() {
         let (number, epoch, channel, query) = (1, Epoch::NONE, alice(), Query::PresenceStats);
         let read = PeerFrame::Query { number, slot, epoch, channel, options: OPTIONS, query };
         let slots = vec![RangeTerm { slots: SlotRange { first: slot, last: slot }, term }];
-        let prepare = PeerFrame::Prepare { claim: 1, attempt: 0, slots, live_hash: None };
+        let prepare = PeerFrame::Prepare { claim: 1, attempt: 0, slots, live_hash: 0 };
         let frames = [read].into_iter().chain(loses.then_some(prepare)).collect();
         let mut actions = Vec::new();
         let machine = mesh.machines.get_mut(&owner).expect("a node");

@@ -2,7 +2,6 @@
 //! gives them another view.
 use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
 use super::*;
-use orbweb_protocol::link::PROTOCOL_MIN;
 use orbweb_protocol::peer::AckedOrphan;
 use orbweb_protocol::value::{
     Transaction, ValueEdit, ValueKey, ValueQuery, ValueRequest, ValueStep,
@@ -75,15 +74,15 @@ fn an_owner_in_the_minority_commits_nothing_with_a_substitute_follower() {
     assert_eq!(reply_within(&mut mesh, owner, unlock(), 4_000), None);
 }
 
-/// While the cluster has nodes of 0.6, it can't recall the promises.
 #[test]
 fn a_node_that_has_restarted_gives_an_owner_in_the_minority_no_majority() {
     let (mut mesh, [owner, follower, substitute, fourth, fifth]) = five_nodes_with_lock();
     let minority = [owner, substitute, restart(&mut mesh, fifth)];
     mesh.partitioned = minority.into();
     let state = mesh.cluster_state(&[owner, follower, substitute, fourth], &minority[2..]);
-    let mixed = ClusterState { protocol_version: PROTOCOL_MIN, ..state };
-    mesh.set_cluster_state(&minority, &mixed);
+    assert!(!state.is_majority(|node| minority.contains(&node)));
+
+    mesh.set_cluster_state(&minority, &state);
     assert_eq!(reply_within(&mut mesh, owner, unlock(), 4_000), None);
 }
 

@@ -114,17 +114,6 @@ fn a_revocation_that_has_expired_makes_no_user_wait() {
 }
 
 #[test]
-fn users_keep_waiting_while_a_gateway_cannot_refuse_tokens_by_their_age() {
-    let (mut mesh, [owner, follower, rest @ ..]) = five_nodes(false);
-    revoke(&mut mesh, owner);
-    lose_replicas(&mut mesh, [owner, follower], rest[0]);
-
-    let mixed = ClusterState { protocol_version: 7, ..mesh.cluster_state(&rest, &[]) };
-    mesh.set_cluster_state(&rest, &mixed);
-    assert_eq!(connect(&mut mesh, rest[0]), Err(ErrorCode::NoReplica));
-}
-
-#[test]
 fn an_operator_can_give_up_a_loss_for_good() {
     let (mut mesh, [owner, follower, rest @ ..]) = five_nodes(false);
     revoke(&mut mesh, owner);

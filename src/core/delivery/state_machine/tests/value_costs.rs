@@ -4,8 +4,8 @@ use bytes::Bytes;
 use super::*;
 use orbweb_protocol::collection::{CollectionOp, End, ListOp};
 use orbweb_protocol::value::{
-    CacheRule, KeySpace, PROTOCOL_OF_PATCHES, Patch, StepStatus, StoredValue, Transaction, Ttl,
-    ValueEdit, ValueGuard, ValueQuery, ValueReply, ValueRequest, ValueResponse, ValueStep,
+    CacheRule, KeySpace, Patch, StepStatus, StoredValue, Transaction, Ttl, ValueEdit, ValueGuard,
+    ValueQuery, ValueReply, ValueRequest, ValueResponse, ValueStep,
 };
 
 const SPACE: KeySpace = KeySpace::Database(0);
@@ -294,21 +294,6 @@ fn a_request_can_empty_a_collection_and_create_a_string_in_its_place() {
             assert_eq!(value, Some(StoredValue::string("p".into(), None)));
         }
     }
-}
-
-#[test]
-fn nodes_of_the_previous_release_get_a_patched_value_as_a_whole() {
-    let mut mesh = Mesh::new();
-    let nodes = mesh.roles();
-    let protocol_version = PROTOCOL_OF_PATCHES - 1;
-    let mixed = ClusterState { protocol_version, ..mesh.cluster_state(&nodes, &[]) };
-    mesh.set_cluster_state(&nodes, &mixed);
-    mesh.run_steps([set("a", 100_000, Ttl::Infinite)]).expect("stored");
-
-    mesh.drop_if = |frame| format!("{frame:?}").contains("patches");
-    assert_eq!(mesh.run_steps([patch(1)]), Ok(StepStatus::Done(100_000)));
-    let value = mesh.query_key(ValueQuery::Read(key("a"))).value.expect("it is stored");
-    assert_eq!(value.bytes.slice(..3), Bytes::from("1p1"));
 }
 
 #[test]

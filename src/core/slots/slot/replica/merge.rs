@@ -16,7 +16,6 @@ use crate::slot::waiters::limit_committed;
 use orbweb_primitives::lazy_box::LazyBox;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::peer::PROTOCOL_OF_ARCHIVE;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_replication::{Merged, Replica};
@@ -63,10 +62,8 @@ impl AnySlot<'_> {
         }
         node.app.journal.append_snapshot(&snapshot, from_owner, &mut node.disk);
 
-        // With a majority, only one side of a partition has written. An owner of release 0.6 assumes that in any cluster,
-        // and would never merge the table of a follower that didn't.
-        let has_one_history = node.cluster.memberships.is_some()
-            || node.cluster.protocol_version < PROTOCOL_OF_ARCHIVE;
+        // With a majority, only one side of a partition has written.
+        let has_one_history = node.cluster.memberships.is_some();
         let stored = self.0.replica.open(self.0.id, node);
         let last_merge = stored.data.values.merge_id();
         let ends_table = has_table || assembled.is_some() || catch_up == Some(CatchUp::Complete);

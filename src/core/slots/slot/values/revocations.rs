@@ -12,7 +12,7 @@ use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::user::{PROTOCOL_OF_LOST_REVOCATIONS, UserState};
+use orbweb_protocol::user::UserState;
 use orbweb_replication::{CommitRule, Completeness, SetPhase};
 
 impl OwnedSlot<'_> {
@@ -21,11 +21,7 @@ impl OwnedSlot<'_> {
         let must_wait = match self.owner.completeness(self.id, cx.now, cx.node) {
             Completeness::All => false,
             Completeness::Unknown => true,
-            // An older gateway can't refuse tokens by their age.
-            Completeness::YoungerThan(_) => {
-                cx.node.cluster.protocol_version < PROTOCOL_OF_LOST_REVOCATIONS
-                    || is_disabled(Rule::AdmitFreshTokens)
-            }
+            Completeness::YoungerThan(_) => is_disabled(Rule::AdmitFreshTokens),
         };
         must_wait && !is_disabled(Rule::UsersWaitForRevocations)
     }

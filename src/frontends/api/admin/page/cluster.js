@@ -53,12 +53,12 @@ function findProblems(nodes, warnings) {
 
 /**
  * @param {Member[]} nodes
- * @param {Finding[] | undefined} warnings An older node behind the same load balancer sends none.
+ * @param {Finding[]} warnings
  */
 function showSummary(nodes, warnings) {
   const standalone = nodes.length === 1 && nodes[0].serving === "standalone";
   const healthy = standalone ? "Healthy: one standalone node, so data is not replicated." : "Healthy: all nodes are serving, and all data is fully replicated.";
-  const [worst, ...others] = warnings ? findProblems(nodes, warnings) : [{ severity: "", text: "The state of the cluster is unknown." }];
+  const [worst, ...others] = findProblems(nodes, warnings);
   const summary = byId("verdict");
   summary.dataset.severity = worst?.severity ?? "good";
   patchChildren(summary, html("h1", {}, ...withCode(worst?.text ?? healthy)), html("ul", {}, ...others.map(({ text }) => html("li", {}, ...withCode(text)))));
@@ -119,7 +119,7 @@ function renderNode(node, existing) {
 
 /**
  * @param {NodeReport[]} reports
- * @param {Finding[] | undefined} warnings
+ * @param {Finding[]} warnings
  * @param {ClusterEvent[]} events
  */
 export function showCluster(reports, warnings, events) {

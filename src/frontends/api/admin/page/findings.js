@@ -32,22 +32,22 @@ export function withCode(text) {
 }
 
 /**
- * @param {{ severity: string, title?: string, description: string, remedy: string }} finding An older node sends no title.
+ * @param {{ severity: string, title: string, description: string, remedy: string }} finding
  * @param {Finding[]} others
  */
 function renderFinding({ severity, title, description, remedy }, others = []) {
   const tooltip = others.map((it) => it.description.replaceAll("`", "")).join("\n");
   const colour = { critical: "bad", info: "good" }[severity] ?? "warn";
   return html("li", { "data-severity": colour, title: tooltip },
-    html("span", {}, html("strong", {}, title ?? severity)),
+    html("span", {}, html("strong", {}, title)),
     html("div", {}, "Cause: ", ...withCode(description + describeOthers(others))),
     html("small", {}, "Remedy: ", ...withCode(remedy)));
 }
 
-/** @param {Finding[] | undefined} findings An older node behind the same load balancer sends none. */
+/** @param {Finding[]} findings */
 export function showFindings(findings) {
-  byId("checkup").hidden = !findings;
-  const rows = groupFindings(findings ?? []).map(([first, ...others]) => renderFinding(first, others));
+  byId("checkup").hidden = false;
+  const rows = groupFindings(findings).map(([first, ...others]) => renderFinding(first, others));
   patchChildren(byId("findings"), ...(rows.length ? rows : [html("li", { class: "muted" }, "No problems found.")]));
 }
 

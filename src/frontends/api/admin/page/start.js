@@ -49,7 +49,7 @@ const timeline = { sinceMs: 0, polledAt: -Infinity };
 async function pollTimeline() {
   if (performance.now() - timeline.polledAt < TIMELINE_POLL_INTERVAL_MS) return;
   timeline.polledAt = performance.now();
-  // An older node doesn't have the method, and `overview` reports a node that is unreachable.
+  // `overview` reports a node that is unreachable.
   const result = await call("timeline", { since_ms: timeline.sinceMs }).catch(() => undefined);
   if (result) timeline.sinceMs = addSamples(result);
   showGraphs(events);

@@ -6,9 +6,7 @@ use orbweb_protocol::collection::{
     CollectionKind, CollectionOp, MemberOp, PAGE_BYTES, Parts, RangeRead, Selection,
 };
 use orbweb_protocol::time::PARKED_TIMEOUT_MS;
-use orbweb_protocol::value::{
-    PROTOCOL_OF_BATCHES, StepStatus, ValueRead, ValueReply, ValueResponse, WriteBatch,
-};
+use orbweb_protocol::value::{StepStatus, ValueRead, ValueReply, ValueResponse, WriteBatch};
 
 fn tagged(name: &str) -> ValueKey {
     ValueKey::new(KeySpace::Database(0), format!("{{t}}{name}").as_bytes()).expect("a short key")
@@ -89,25 +87,6 @@ fn a_batch_ends_with_the_command_that_fills_a_page() {
     let keys = ["n", "large", "n"].map(tagged).into();
     let response = query(&mut mesh, ValueQuery::Batch { keys, reads: vec![ValueRead::Bytes; 3] });
     assert!(matches!(response, ValueResponse::Outcomes(outcomes) if outcomes.len() == 2));
-}
-
-#[test]
-fn nodes_of_the_previous_release_get_no_batch() {
-    let mut mesh = Mesh::new();
-    let nodes = mesh.roles();
-    let mixed = ClusterState {
-        protocol_version: PROTOCOL_OF_BATCHES - 1,
-        ..mesh.cluster_state(&nodes, &[])
-    };
-    mesh.set_cluster_state(&nodes, &mixed);
-    mesh.drop_if = |frame| format!("{frame:?}").contains("Batch");
-
-    assert_eq!(
-        run_batch(&mut mesh, &[&[increment("n")], &[increment("n")]]),
-        [1, 2].map(StepStatus::Done)
-    );
-    let read = ValueQuery::Batch { keys: vec![tagged("n")], reads: vec![ValueRead::Bytes] };
-    assert!(matches!(query(&mut mesh, read), ValueResponse::States(_)));
 }
 
 #[test]
