@@ -19,6 +19,7 @@ from harness.traffic import Traffic
 CHANNELS = [f"long:{number}" for number in range(8)]
 SDKS = ("js", "python", "js", "python")
 BETWEEN = 300
+LARGE_BYTES = 64 << 10
 # A node with this prefix also offers the next protocol version, if its build has debug assertions.
 NEXT_PROTOCOL = ["env", "ORBWEB_NEXT_PROTOCOL=1"]
 # `tests/integration/processes/releases.rs` says what these directories have.
@@ -128,7 +129,7 @@ async def test_sessions_and_member_lists_work_through_an_upgrade_and_a_rollback(
 
 
 @pytest.mark.upgrade
-@pytest.mark.parametrize("golden", ["data-0.5", "data-0.6"])
+@pytest.mark.parametrize("golden", ["data-0.5", "data-0.6", "data-0.7"])
 async def test_the_golden_disks_survive_an_upgrade_and_a_rollback(released, golden):
     async with cluster(0, args=setting("slots=16", "partition=majority", "bootstrap_expect=3", "data_sync=0s")) as c:
         for name in ("n1", "n2", "n3"):
@@ -173,6 +174,8 @@ class Values:
                 assert await client("SADD", f"{key}:set", number) == 1
                 assert await client("RPUSH", f"{key}:list", number) == number
                 assert await client("ZADD", f"{key}:zset", number, number) == 1
+            # A string of this size is replicated and stored as patches.
+            assert await client("SETRANGE", "patched", LARGE_BYTES + number, "x") == LARGE_BYTES + number + 1
             # The script runs on the node that owns the group.
             assert await client("EVAL", INCREMENT_BOTH, 2, "app_queues:a", "app_queues:b") == 2 * number
 
@@ -185,7 +188,8 @@ class Values:
                 assert await client("SMISMEMBER", f"{key}:set", *members) == [1] * len(members)
                 assert await client("LRANGE", f"{key}:list", 0, -1) == members
                 assert await client("ZRANGE", f"{key}:zset", 0, -1) == members
-            assert await client("DBSIZE") == 5 * len(self.PREFIXES) + 2
+            assert await client("GET", "patched") == bytes(LARGE_BYTES + 1) + b"x" * self.writes
+            assert await client("DBSIZE") == 5 * len(self.PREFIXES) + 3
         return True
 
 

@@ -8,6 +8,8 @@
 //!
 //! So did release 0.6, whose nodes were also killed and restarted before the last writes. It stored a Redis stream and a
 //! revocation, too. Its values age by the wall clock, so their TTLs and that of the revocation were 100 years.
+//!
+//! Release 0.7 did the same, and added a GlobalData variable, a stored subscription, and patches of a large string.
 use std::fs;
 use std::net::TcpStream;
 use std::ops::RangeInclusive;
@@ -17,6 +19,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::processes::clients::redis::Redis;
+use crate::processes::clients::websocket::WebSocket;
 use crate::processes::clients::workerman::{Workerman, string};
 use crate::processes::clients::{centrifuge, http};
 use crate::processes::harness::{API_KEY, Node, Process, cluster_with, eventually};
@@ -26,6 +29,7 @@ const SETTINGS: &str = r#"
 slots = 16
 redis.listen = 0
 workerman.channel_listen = 0
+workerman.global_data_listen = 0
 session.ttl = "7days"
 inbox.history_size = 10
 inbox.history_ttl = "7days"
@@ -94,6 +98,11 @@ fn data_dirs_of_release_0_6_open_with_their_redis_streams_and_revocations() -> R
     with_two_of_three("data-0.6", check_data_of_0_6)
 }
 
+#[test]
+fn data_dirs_of_release_0_7_open_with_their_patched_strings() -> Result<()> {
+    with_two_of_three("data-0.7", check_data_of_0_7)
+}
+
 /// Two nodes are fewer than `bootstrap_expect`, so they serve only because their disks have the membership.
 fn with_two_of_three(name: &str, check: fn(&Node) -> Result<()>) -> Result<()> {
     let directories =
@@ -136,6 +145,14 @@ fn a_backup_of_release_0_6_is_restored_with_its_layout() -> Result<()> {
     })
 }
 
+#[test]
+fn a_backup_of_release_0_7_is_restored() -> Result<()> {
+    with_backup("backup-0.7.orbweb", |node| {
+        check_data_of_0_7(node)?;
+        check_converted_layout(node)
+    })
+}
+
 fn with_backup(name: &str, check: fn(&Node) -> Result<()>) -> Result<()> {
     let node = Node::start("", SETTINGS)?;
     // The command line is split at spaces, which the checkout's path may have.
@@ -164,6 +181,31 @@ fn with_data_dir(name: &str, check: fn(&Node) -> Result<()>) -> Result<()> {
     let node = Node::start("", &format!("{SETTINGS}data_dir = {:?}", directory.path()))?;
     check(&node)?;
     node.stop()
+}
+
+fn check_data_of_0_7(node: &Node) -> Result<()> {
+    check_data_of_0_6(node)?;
+    check_patched_string(node)?;
+
+    let mut process = Workerman::connect(node.port("global_data")?)?;
+    process.send(&[("cmd", &string("get")), ("key", &string("variable"))])?;
+    let variable = process.receive()?;
+    ensure!(variable == "i:7;", "the variable is {variable}");
+
+    let mut socket = WebSocket::connect(node.address, "/connection/websocket")?;
+    let connected = centrifuge::call(&mut socket, "connect", &centrifuge::login("alice"))?;
+    ensure!(connected["subs"].get("news:2").is_some(), "alice has got {connected}");
+    Ok(())
+}
+
+/// 65,536 dots, after `SETRANGE`, `BITFIELD` and `APPEND`.
+fn check_patched_string(node: &Node) -> Result<()> {
+    let mut redis = redis(node)?;
+    redis.call(&["SELECT", "1"])?;
+    let patched = redis.call(&["GET", "patched"])?.concat();
+    let expected = format!("{:.<65536}end", ".set.B");
+    ensure!(patched == expected, "without its dots, the string is {}", patched.replace('.', ""));
+    Ok(())
 }
 
 fn check_data_of_0_6(node: &Node) -> Result<()> {
