@@ -81,6 +81,7 @@ use reload::socket::{ReloadSocket, respond};
 pub use reload::{ChangedSettings, ConfigSource, ReloadResult, Reloader};
 pub use restart::Invocation;
 use restart::RestartCheck;
+pub(crate) use wiring::with_remedy;
 
 use crate::node::maintenance::persistence::{Persistence, member_names};
 use crate::node::maintenance::service_status::ServiceStatus;

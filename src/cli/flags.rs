@@ -100,6 +100,9 @@ pub(super) struct ServeFlags {
     /// Only check that the node would start; a running node asks this before it restarts
     #[arg(long, hide = true)]
     pub(super) check_restart: bool,
+    /// Hold the data of the running node that has these settings, if only its memory has it; otherwise exit at once
+    #[arg(long, hide = true)]
+    pub(super) stand_in: bool,
 }
 
 impl ServeFlags {

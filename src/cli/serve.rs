@@ -1,6 +1,10 @@
 //! `orbweb serve`: runs a node until a signal stops it.
+mod identity;
+mod stand_in;
+
 use std::fmt::Write as _;
 use std::io::{self, Read as _, Write};
+use std::path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -12,12 +16,15 @@ use super::config::dry_run::dry_run;
 use super::flags::ServeFlags;
 use crate::cli::CommandResult;
 use crate::node::allocator;
-use crate::node::{ConfigSource, InheritedSockets, thread_mode, worker_thread_count};
+use crate::node::{ConfigSource, InheritedSockets, thread_mode, with_remedy, worker_thread_count};
+use identity::Identity;
 use orbweb_config::{Config, ConfigError, ProcessEnv};
 use orbweb_gateway::Threads;
 use orbweb_runtime::linger;
 use orbweb_runtime::log;
 use orbweb_runtime::tasks;
+use orbweb_storage::dry_run::DryRunStorage;
+use orbweb_storage::storage::Storage as _;
 
 /// How long an exiting node waits for its worker threads.
 const WORKER_STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,13 +45,23 @@ pub(super) fn serve(flags: &ServeFlags, env: &ProcessEnv, out: &mut dyn Write) -
 
 fn run(flags: &ServeFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResult {
     let inherited = InheritedSockets::from_env();
-    let config = flags.load(env)?.read_secrets()?;
+    let mut config = flags.load(env)?.read_secrets()?;
     credentials::check(&config)?; // the running node logs the warnings repeatedly
     if flags.check_restart {
         // The running node still writes to its data directory, and a second copy of the data would double the memory.
-        dry_run(Config { data_dir: None, ..config })?;
+        if let Some(data_dir) = config.data_dir.take() {
+            DryRunStorage.open(&data_dir).map_err(with_remedy)?;
+        }
+        dry_run(config)?;
         return Ok(ExitCode::SUCCESS);
     }
+    if flags.stand_in {
+        let Some(stand_in) = stand_in::configuration(config)? else { return Ok(ExitCode::SUCCESS) };
+        config = stand_in;
+    }
+    let identity = Identity::find(&config)?;
+    let config = identity.apply(config);
+
     let set_log_level = log::start(config.log.level.as_ref(), config.log.format)?;
     tasks::spawn_optional_thread("allocator", allocator::purge_loop)?;
     if flags.stop_with_stdin {
@@ -58,7 +75,7 @@ fn run(flags: &ServeFlags, env: &ProcessEnv, out: &mut dyn Write) -> CommandResu
     let (threads, workers, linger) =
         (thread_mode(&config), worker_thread_count(&config), config.linger);
     let (flags, env) = (flags.clone(), env.clone());
-    let load = Box::new(move || Ok(flags.load(&env)?.read_secrets()?));
+    let load = Box::new(move || Ok(identity.apply(flags.load(&env)?.read_secrets()?)));
     let node = crate::node::run(config, ConfigSource { load, set_log_level }, inherited);
     let restart = if threads == Threads::Dedicated {
         let mut builder = runtime::Builder::new_multi_thread();
@@ -114,6 +131,13 @@ pub(super) fn banner(config: &Config) -> String {
                 let seeds: Vec<String> = config.join.iter().map(ToString::to_string).collect();
                 format!("{address} (UDP), joining {}", seeds.join(", "))
             }
+        },
+    );
+    line(
+        "data",
+        match &config.data_dir {
+            None => "none (a restart keeps nothing)".to_owned(),
+            Some(path) => path::absolute(path).as_ref().unwrap_or(path).display().to_string(),
         },
     );
     text

@@ -1,5 +1,6 @@
 //! The HTTP API client with which commands query a node, and the flags that select that node.
 use std::io::Read;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use url::form_urlencoded::Serializer;
 use super::flags::ConfigFlag;
 use super::tls;
 use orbweb_api::Readiness;
-use orbweb_config::ProcessEnv;
+use orbweb_config::{Config, ProcessEnv};
 use orbweb_runtime::http_client::{Request, Response};
 use orbweb_runtime::root_cas::client_config_for;
 
@@ -90,27 +91,14 @@ impl TargetFlags {
         // A user who specifies the node doesn't need a valid configuration.
         let config = match (self.file.load(env), &self.node, &self.file.config) {
             (Ok(config), ..) => config,
-            (Err(_), Some(_), None) => orbweb_config::Config::default(),
+            (Err(_), Some(_), None) => Config::default(),
             (Err(error), ..) => return Err(error),
-        };
-        let local_url = || {
-            // A separate admin listener doesn't use TLS.
-            let uses_tls = config.client.tls.cert.is_some() && config.admin_listen.is_none();
-            let scheme = if uses_tls { "https" } else { "http" };
-            let mut listen = config.admin_listen.unwrap_or(config.listen);
-            if listen.ip().is_unspecified() {
-                listen.set_ip(match listen.is_ipv4() {
-                    true => std::net::Ipv4Addr::LOCALHOST.into(),
-                    false => std::net::Ipv6Addr::LOCALHOST.into(),
-                });
-            }
-            format!("{scheme}://{listen}")
         };
         let configured = config.api.keys.first().map(|key| key.expose().to_owned());
         let key = self.api_key.clone().or(configured);
         match &self.node {
             Some(url) => ApiClient::new(url, key),
-            None => Ok(ApiClient { url: local_url(), key, tls: tls::accept_any() }),
+            None => Ok(ApiClient::local(&config, key)),
         }
     }
 }
@@ -123,6 +111,15 @@ impl ApiClient {
         let url = if has_scheme { url.to_owned() } else { format!("http://{url}") };
         // A plain HTTP address trusts no certificate. If it redirects to HTTPS, the user must specify that address.
         Ok(Self { tls: client_config_for(&url)?, url, key })
+    }
+
+    /// Creates a client for the node that runs on this machine with this configuration.
+    pub(super) fn local(config: &Config, key: Option<String>) -> Self {
+        // A separate admin listener doesn't use TLS.
+        let uses_tls = config.client.tls.cert.is_some() && config.admin_listen.is_none();
+        let scheme = if uses_tls { "https" } else { "http" };
+        let listen = reachable_locally(config.admin_listen.unwrap_or(config.listen));
+        Self { url: format!("{scheme}://{listen}"), key, tls: tls::accept_any() }
     }
 
     pub(super) fn url(&self) -> &str {
@@ -139,6 +136,15 @@ impl ApiClient {
         match response.status {
             status if status.is_success() => Ok(()),
             status => bail!("{}/healthz responded with {status}", self.url),
+        }
+    }
+
+    /// The node's metrics, in the text format of Prometheus. Needs no key.
+    pub(super) fn metrics(&self) -> anyhow::Result<String> {
+        let response = self.send(Request::get(format!("{}/metrics", self.url)), REQUEST_TIMEOUT)?;
+        match response.status {
+            status if status.is_success() => Ok(response.text()?),
+            status => bail!("{}/metrics responded with {status}", self.url),
         }
     }
 
@@ -243,6 +249,17 @@ impl ApiClient {
             ApiReply { .. } => bail!("{} returned neither a result nor an error", self.url),
         }
     }
+}
+
+/// The address at which this machine reaches a socket that is bound to `address`.
+pub(super) fn reachable_locally(mut address: SocketAddr) -> SocketAddr {
+    if address.ip().is_unspecified() {
+        address.set_ip(match address.is_ipv4() {
+            true => Ipv4Addr::LOCALHOST.into(),
+            false => Ipv6Addr::LOCALHOST.into(),
+        });
+    }
+    address
 }
 
 /// Parses how long a command should wait.

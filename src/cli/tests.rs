@@ -126,7 +126,8 @@ fn the_banner_shows_where_to_connect() {
         format!(
             "Orbweb {version}, node n1\n  clients  ws://127.0.0.1:8000/connection/websocket\n  \
              API      http://127.0.0.1:8000/api (disabled: no `api.keys`)\n  \
-             demo     http://127.0.0.1:8000/demo\n  peers    none (standalone)\n"
+             demo     http://127.0.0.1:8000/demo\n  peers    none (standalone)\n  \
+             data     none (a restart keeps nothing)\n"
         )
     );
     let clustered =
@@ -134,6 +135,7 @@ fn the_banner_shows_where_to_connect() {
     assert!(
         clustered.contains("a free port")
             && clustered.contains("0.0.0.0:7400 (UDP), joining a:7400, b:1")
+            && clustered.ends_with("/orbweb-data/port-0\n")
     );
 }
 

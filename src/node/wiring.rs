@@ -58,6 +58,7 @@ use orbweb_runtime::faults::{Fault, Faults};
 use orbweb_runtime::memory::MemoryBudget;
 use orbweb_runtime::metrics::register;
 use orbweb_runtime::timer::Timer;
+use orbweb_storage::DataDirError;
 use orbweb_storage::storage::Storage;
 use orbweb_transport::{PeerEvent, Peers};
 
@@ -242,7 +243,7 @@ fn open_data_dir(
         wall_clock: shared.clocks.wall,
         timer: shared.timer,
     };
-    let opened = Persistence::open(&shared.config, storage, handles)?;
+    let opened = Persistence::open(&shared.config, storage, handles).map_err(with_remedy)?;
 
     if opened.as_ref().is_some_and(|(_, loaded_data)| loaded_data.has_lost_records) {
         // Release 0.6 has the subject `false` for a torn write, which loses nothing.
@@ -256,6 +257,14 @@ fn open_data_dir(
         tasks.spawn_background("backup record", shared.backup.persist(data_dir));
     }
     Ok(opened.map(|(persistence, loaded_data)| (Arc::new(persistence), loaded_data)))
+}
+
+/// Adds what the operator can do about a data directory that the node can't use.
+pub(crate) fn with_remedy(error: DataDirError) -> anyhow::Error {
+    match error.remedy() {
+        Some(remedy) => anyhow::Error::new(error).context(remedy),
+        None => error.into(),
+    }
 }
 
 fn new_state_machine(SharedHandles { config, id, .. }: &SharedHandles) -> SharedStateMachine {

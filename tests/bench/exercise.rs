@@ -150,6 +150,12 @@ impl Node {
         let [clients, mesh, browsers, workers, redis] = free_addresses()?;
         let mut command = Command::new(binary);
         command.args(["serve", "--stop-with-stdin", "--name", name]);
+        // Each run has another secret, so it can't use the data of an earlier one.
+        let data_dir = directory.join(format!("{name}.data"));
+        if data_dir.exists() {
+            std::fs::remove_dir_all(&data_dir)?;
+        }
+        command.env("STATE_DIRECTORY", data_dir);
         command.args(["--listen", &clients.to_string(), "--mesh-listen", &mesh.to_string()]);
         command.arg("--config").arg(directory.join("orbweb.toml"));
         command.arg("--secret-file").arg(directory.join("secret"));

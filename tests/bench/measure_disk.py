@@ -87,10 +87,9 @@ async def dial(c: Cluster, number: int, channel: str) -> tuple[asyncio.StreamRea
 @contextlib.asynccontextmanager
 async def nodes(copies: int, settings: list[str]) -> AsyncIterator[Cluster]:
     """A cluster of Orbweb, with a disk for each node if there are settings for it."""
-    async with cluster(NODES, start=False, peers=True, more=f"copies = {copies}\n") as c:
+    async with cluster(NODES, start=False, peers=True, disk=bool(settings), more=f"copies = {copies}\n") as c:
         for node in c:
-            where = [f"data_dir={c.directory}/{node.name}"] if settings else []
-            for setting in [*SETTINGS, *where, *settings]:
+            for setting in [*SETTINGS, *settings]:
                 node.args += ["--set", setting]
             node.launch()
         await c.wait_healthy()
@@ -249,7 +248,7 @@ async def start(copies: int, publications: int) -> dict[str, Any]:
             for process in ending:
                 process.send_signal(how)
             await asyncio.gather(*(asyncio.to_thread(process.wait) for process in ending))
-            files = (path.stat().st_size for node in c for path in (c.directory / node.name).rglob("*"))
+            files = (path.stat().st_size for node in c for path in node.data_dir.rglob("*"))
             megabytes = round(sum(files) / 1e6)
             started = time.monotonic()
             for node in c:

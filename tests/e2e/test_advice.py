@@ -61,7 +61,7 @@ async def nodes(*each: str, all_have: tuple[str, ...] = (), start: bool = True) 
     async with cluster(0, args=setting(FEW_CLIENTS, "slots=256", "drain_notice=0s", *all_have)) as c:
         for settings in each:
             node = c.node()
-            node.args += setting(*settings.replace("DISK", f"data_dir={c.directory}/{node.name}").split())
+            node.args += setting(*settings.split())
         if start:
             await start_all(c)
         yield c
@@ -107,7 +107,7 @@ async def standalone_degraded_and_under_replicated(operator: Operator) -> None:
 
 
 async def orphaned_replicas(operator: Operator) -> None:
-    async with nodes("DISK", "", start=False) as c:
+    async with nodes("", "", start=False) as c:
         await c[0].start()
         for number in range(20):
             await c[0].call("value_set", key=f"key:{number}", value="value")
@@ -121,7 +121,7 @@ async def orphaned_replicas(operator: Operator) -> None:
 
 
 async def full_disk(operator: Operator, sync: str, advice: str) -> None:
-    async with nodes("", "", f"DISK data_sync={sync}", start=False) as c:
+    async with nodes("", "", f"data_sync={sync}", start=False) as c:
         c[2].prefix = FULL_DISK
         await start_all(c)
         await asyncio.gather(*(c[0].post("value_set", key=f"key:{n}", value="x" * 60_000) for n in range(20)))
@@ -130,7 +130,7 @@ async def full_disk(operator: Operator, sync: str, advice: str) -> None:
 
 
 async def low_memory(operator: Operator) -> None:
-    async with nodes("DISK copies=1 memory_max=1GiB", start=False) as c:
+    async with nodes("copies=1 memory_max=1GiB", start=False) as c:
         await open_redis(c[0]).start()
         with contextlib.closing(await RedisClient.connect(c[0].redis_port)) as client:
             for number in range(130):
@@ -167,7 +167,7 @@ async def copies_mismatch_and_settings_mismatch(operator: Operator) -> None:
 
 
 async def another_layout_is_a_settings_mismatch_but_changes_no_value(operator: Operator) -> None:
-    async with nodes("DISK", "DISK", "DISK") as c:
+    async with nodes("", "", "") as c:
         await c[0].call("value_set", key="shop:1", value="kept")
         without = list(c[2].args)
         await restart(c[2], 'values.sharded=["*"]', 'values.groups=["shop:*"]')
@@ -378,7 +378,8 @@ async def back_up(node: Node, file: str, *flags: str) -> int:
 
 
 async def failed_backup_and_a_rolling_restart(operator: Operator) -> None:
-    async with nodes("", "") as c:
+    # Without disks, each node learns of the failure from the other one.
+    async with nodes("data_dir=none", "data_dir=none") as c:
         assert await back_up(c[1], "missing/backup") == 1
         c.seed_with_all_peers()
         for node in c:
@@ -388,7 +389,7 @@ async def failed_backup_and_a_rolling_restart(operator: Operator) -> None:
 
 
 async def overdue_and_stopped_backups(operator: Operator) -> None:
-    async with nodes("DISK copies=1") as c:
+    async with nodes("copies=1") as c:
         # The job waits for a reader of the pipe.
         os.mkfifo(pipe := c.directory / "pipe")
         flags = ("--report", "--every", "1s", "--node", c[0].http, "--api-key", API_KEY)

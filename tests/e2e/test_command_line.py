@@ -74,13 +74,14 @@ async def test_demo_runs_a_cluster_without_a_terminal_until_it_is_stopped():
                     await session.get(url)
 
 
-async def test_without_arguments_it_runs_one_node_and_prints_its_address():
+async def test_without_arguments_it_runs_one_node_and_prints_its_address(tmp_path):
     port = free_port()
     process = await asyncio.create_subprocess_exec(
         str(BINARY),
         stdin=asyncio.subprocess.DEVNULL,
         stdout=asyncio.subprocess.PIPE,
         env={**clean_environment(), "ORBWEB_LISTEN": f"127.0.0.1:{port}"},
+        cwd=tmp_path,
     )
     try:
         output = b""

@@ -148,7 +148,7 @@ async def test_a_node_is_drained_by_a_remote_command():
 
 
 async def test_a_node_that_stops_while_its_peer_is_missing_reports_the_loss() -> None:
-    async with cluster(2) as c:
+    async with cluster(2, disk=False) as c:
         c[0].pause()
         try:
             # Both nodes are also degraded for a moment while the second one joins.

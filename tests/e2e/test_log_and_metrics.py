@@ -19,7 +19,7 @@ from harness.programs import program
 README = pathlib.Path(__file__).parents[2] / "README.md"
 
 
-async def test_each_json_log_line_is_an_object_with_an_event():
+async def test_each_json_log_line_is_an_object_with_an_event(tmp_path):
     process = await asyncio.create_subprocess_exec(
         str(BINARY),
         "serve",
@@ -28,6 +28,7 @@ async def test_each_json_log_line_is_an_object_with_an_event():
         stdout=asyncio.subprocess.DEVNULL,
         stderr=asyncio.subprocess.PIPE,
         env=clean_environment(),
+        cwd=tmp_path,
     )
     lines = []
     try:
@@ -72,11 +73,12 @@ def unwritable_log(why: str) -> Iterator[tuple[int, int | None]]:
 
 
 @pytest.mark.parametrize("why", ["its disk is full", "its reader is gone", "its reader stands still"])
-async def test_a_node_serves_without_its_log_if(why: str) -> None:
+async def test_a_node_serves_without_its_log_if(why: str, tmp_path: pathlib.Path) -> None:
     port = free_port()
     with unwritable_log(why) as (log, reader):
         process = await asyncio.create_subprocess_exec(
             *(str(BINARY), "serve", "--listen", f"127.0.0.1:{port}", "--set", "log.format=json"),
+            cwd=tmp_path,
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.DEVNULL,
             stderr=log,

@@ -125,7 +125,7 @@ async def test_older_tokens_can_be_accepted_again_after_the_replicas_have_restar
         await c[0].call("invalidate_user_tokens", user="revoked")
         for node in c.nodes[1:]:
             node.kill()
-        await asyncio.gather(*(node.start() for node in c.nodes[1:]))
+        await asyncio.gather(*(node.wipe().start() for node in c.nodes[1:]))
         await c.wait_healthy()
         await eventually(lambda: outcomes_are(c[0], {None, 109}), what="tokens without `iat` are refused")
 

@@ -23,7 +23,7 @@ async def start_at_address_of(dead: Node, theirs: Cluster, name: str) -> Node:
 
 @pytest.mark.parametrize(("host", "name"), [("127.0.0.1", "n1"), ("localhost", "other2")])
 async def test_a_seed_that_was_a_member_asks_for_no_merge_but_another_address_does(host: str, name: str) -> None:
-    async with cluster(3, start=False) as ours, cluster(0, secret=ours.secret) as theirs:
+    async with cluster(3, start=False, disk=False) as ours, cluster(0, secret=ours.secret) as theirs:
         for node in ours:
             node.join = [f"{host}:{seed.mesh_port}" for seed in ours]
             node.launch()
@@ -48,7 +48,7 @@ async def test_a_seed_that_was_a_member_asks_for_no_merge_but_another_address_do
 
 
 async def test_a_node_that_restarts_empty_waits_for_a_frozen_seed_although_another_cluster_answers() -> None:
-    async with cluster(3, start=False) as ours, cluster(0, secret=ours.secret) as theirs:
+    async with cluster(3, start=False, disk=False) as ours, cluster(0, secret=ours.secret) as theirs:
         for node in ours:
             node.join = [seed.mesh_address for seed in ours]
             node.launch()
@@ -72,7 +72,7 @@ async def test_disks_remember_a_seed_that_its_member_has_left() -> None:
         seeds = [node.mesh_address for node in ours]
         for node in ours:
             node.join = seeds
-            node.args += setting(f"data_dir={ours.directory}/{node.name}", "data_sync=0s")
+            node.args += setting("data_sync=0s")
             node.launch()
         await ours.settled()
 
@@ -99,7 +99,7 @@ async def test_the_disk_of_a_later_member_remembers_the_seed_too() -> None:
         await theirs.add("other1")
         intruder = await start_at_address_of(ours[0], theirs, "other2")
         intruder.pause()
-        later = await ours.add("later", join=seeds, args=setting(f"data_dir={ours.directory}/later"))
+        later = await ours.add("later", join=seeds)
         later.terminate()
         assert await later.exit_code() == 0
 
@@ -113,7 +113,7 @@ async def test_the_disk_of_a_later_member_remembers_the_seed_too() -> None:
 
 
 async def test_seeds_that_restart_empty_together_return_to_their_cluster() -> None:
-    async with cluster(3) as c:
+    async with cluster(3, disk=False) as c:
         c[2].pause()
         for node in c[:2]:
             node.kill()

@@ -25,7 +25,7 @@ READ_ONLY = ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" "$0" && mount 
 @contextlib.asynccontextmanager
 async def with_disks(nodes: int, disks: int | None = None) -> AsyncIterator[Cluster]:
     """Starts a cluster in which all nodes have a data directory, or only the first `disks` nodes."""
-    async with cluster(nodes, start=False) as c:
+    async with cluster(nodes, start=False, disk=False) as c:
         for node in list(c)[:disks]:
             node.args += ["--set", f"data_dir={c.directory}/{node.name}"]
         await start_all(c)

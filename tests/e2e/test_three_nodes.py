@@ -254,7 +254,7 @@ async def test_a_drain_with_no_other_node_up_finishes_at_once():
 
 
 async def test_a_drain_waits_for_a_node_that_has_just_died():
-    async with cluster(2, more='drain_timeout = "1h"\n') as c:
+    async with cluster(2, more='drain_timeout = "1h"\n', disk=False) as c:
         await c[1].call("publish", channel="long:kept", data="kept")
         c[0].kill()
         await c.gone(c[0], "long:kept")

@@ -34,6 +34,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const SETTINGS: &str = r#"
 secret = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8="
 listen = "127.0.0.1:0"
+data_dir = "none"
 mesh_listen = "127.0.0.1:0"
 gossip_interval = "500ms"
 token.hmac_secret = "the secret of tokens that open nothing but this test"

@@ -53,7 +53,7 @@ pub(super) fn configuration(setup: &Setup) -> String {
     let namespace = "history_size = 10000\nhistory_ttl = \"10m\"\nrecovery = true\n\
                      allow_subscribe = true\nallow_publish = true\n";
     format!(
-        "copies = {copies}\nslots = {slots}\npartition = \"{partition}\"\n\
+        "copies = {copies}\nslots = {slots}\npartition = \"{partition}\"\ndata_dir = \"none\"\n\
          [client]\nallow_anonymous = true\nshards = {shards}\n\
          ping_interval = \"5s\"\npong_timeout = \"3s\"\n\
          [token]\nhmac_secret = \"{TOKEN_KEY}\"\n\

@@ -18,7 +18,11 @@ pub(in crate::cli) fn check(
         Some(file) => (load_without_env(file, flags, env)?, file.display().to_string()),
         None => (flags.load(env)?, "the configuration".to_owned()),
     };
-    let config = config.read_secrets()?;
+    let mut config = config.read_secrets()?;
+    // This default depends on where and how the node is started: a service has another directory.
+    if config.has_local_data_dir() {
+        config.data_dir = None;
+    }
 
     for warning in config.warnings().iter().chain(&env.warnings(&config)) {
         writeln!(out, "warning: {warning}")?;

@@ -30,7 +30,12 @@ struct User {
 /// node creates it.
 pub(super) fn check_data_dir(file: &ConfigFlag, env: &ProcessEnv) -> Option<Diagnosis> {
     let user = service_user(file.config.as_deref(), env)?;
-    let dir = file.load_without_secrets(env).ok()?.data_dir?;
+    let config = file.load_without_secrets(env).ok()?;
+    if config.has_local_data_dir() {
+        // The service has another default, which systemd gives to its user.
+        return None;
+    }
+    let dir = config.data_dir?;
     let (inaccessible, name) = (user.first_inaccessible(&dir).ok()??, &user.name);
     let description = format!(
         "`data_dir`: the service runs as {name}, who can't access {}",

@@ -7,6 +7,7 @@
 //! - `directory`: the files on disk, and the lock.
 //! - [`contents`]: reads the files of an earlier run with [`orbweb_wal`], and checks them.
 //! - [`secret_fingerprints`]: checks which cluster the data belongs to.
+//! - [`owner`]: which node a directory belongs to.
 //! - [`storage`]: the abstraction over disks and blocking I/O.
 //! - [`dry_run`]: storage for a dry run, which changes nothing.
 //! - [`health`]: the status and metrics of disk writes.
@@ -23,6 +24,7 @@ mod directory;
 pub mod dry_run;
 pub mod health;
 pub mod inspect;
+pub mod owner;
 pub mod secret_fingerprints;
 pub mod storage;
 #[cfg(test)]
@@ -87,12 +89,22 @@ pub enum DataDirError {
 }
 
 impl DataDirError {
+    /// What the operator of a node can do, unless the message says so.
+    pub fn remedy(&self) -> Option<&'static str> {
+        matches!(self, Self::Io { .. }).then_some(
+            "this node needs a directory that it can write: fix this one, set another `data_dir`, or set `data_dir = \"none\"` to keep nothing across restarts",
+        )
+    }
+
     /// Whether the error is permanent: only the operator can fix it.
     pub fn is_permanent(&self) -> bool {
         match self {
             Self::Io { cause, .. } => {
-                use io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
-                [PermissionDenied, ReadOnlyFilesystem].contains(&cause.kind())
+                use io::ErrorKind::{
+                    AlreadyExists, NotADirectory, PermissionDenied, ReadOnlyFilesystem,
+                };
+                [AlreadyExists, NotADirectory, PermissionDenied, ReadOnlyFilesystem]
+                    .contains(&cause.kind())
             }
             // The previous process may still be running.
             Self::Locked(_) | Self::Incomplete { .. } => false,

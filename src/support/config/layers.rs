@@ -58,20 +58,21 @@ impl Config {
         }
         loader.apply_environment(process_env, &layers.flags);
         loader.apply_flags(&layers.flags);
-        let loaded = loader.finish(&process_env.hostname);
+        let loaded = loader.finish(Some(process_env));
         loaded.map_err(|error| match &file {
             Some(path) => error.with_import_hint(path),
             None => error,
         })
     }
 
-    /// Loads a configuration from the contents of a file alone, as [`Config::load`] would.
+    /// Loads a configuration from the contents of a file alone, as [`Config::load`] would, but without the defaults that
+    /// depend on the process.
     pub(super) fn from_toml(text: &str) -> Result<Self, ConfigError> {
         let mut loader = Loader::default();
         let path = Path::new("");
         let table = parse_toml(text, path)?;
         loader.apply_table("", &table, &SettingOrigin::File(path.to_owned()));
-        loader.finish("")
+        loader.finish(None)
     }
 
     /// Derives channel options from other settings. Development mode allows everything, and adds a `chat` namespace
@@ -316,8 +317,9 @@ impl Loader {
         Some((setting, options))
     }
 
-    fn finish(mut self, host: &str) -> Result<Config, ConfigError> {
+    fn finish(mut self, process_env: Option<&ProcessEnv>) -> Result<Config, ConfigError> {
         if !self.config.origins.contains_key("name") {
+            let host = process_env.map_or("", |process_env| &process_env.hostname);
             let suffix = match self.config.listen.port() {
                 DEFAULT_LISTEN_PORT => String::new(),
                 port => format!("-{port}"),
@@ -325,6 +327,7 @@ impl Loader {
             self.config.name =
                 default_name(host, &suffix).parse().expect("contains only allowed characters");
         }
+        self.config.resolve_data_dir(process_env);
         if !self.config.origins.contains_key("data_sync") {
             self.config.data_sync = self.config.default_data_sync();
         }

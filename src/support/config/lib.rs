@@ -17,6 +17,7 @@ mod attribute_keys;
 pub mod channels;
 mod check;
 mod client;
+mod data_dir;
 mod declaration;
 mod env_vars;
 pub mod error;

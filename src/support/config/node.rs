@@ -43,7 +43,8 @@ declare_settings! {
     #[derive(Clone, PartialEq, Debug)]
     pub struct Config in "" {
         /// This node's name, unique in the cluster. It determines the node's positions on the ring, so keep it across
-        /// restarts. Default: the hostname, followed by the port of `listen` unless that is 8000.
+        /// restarts. Default: the name with which `data_dir` was last written; at the first start the hostname, followed by
+        /// the port of `listen` unless that is 8000.
         pub name: NodeName = "orbweb".parse().expect("the literal is a valid node name");
         /// The cluster's name. Nodes with a different cluster name are refused.
         pub cluster: String = "orbweb".to_owned() =>
@@ -160,9 +161,11 @@ declare_settings! {
         /// service manager's stop timeout higher than this.
         pub drain_timeout: Duration = Duration::from_secs(30) =>
             allowed("a duration from 0s to 1h"), check(|limit| *limit <= DRAIN_TIMEOUT_MAX);
-        /// A data directory used only by this node. If [all nodes go down](../explanations/persistence.md) at once, they restore their data
-        /// from it when they restart. Payloads are stored unencrypted. Default: none.
-        pub data_dir: Option<PathBuf>;
+        /// The directory in which this node keeps its data, so that it [survives a restart](../explanations/persistence.md)
+        /// of all nodes. Payloads are stored unencrypted. none: the node keeps everything in memory alone. Default:
+        /// /var/lib/orbweb under systemd and in the image, [below ./orbweb-data](node.md#the-data-directory) from a shell,
+        /// and none with `dev`.
+        pub data_dir: Option<PathBuf> => allowed("the path of a directory, or none");
         /// Interval at which a node writes new data to `data_dir`. If all nodes lose power at once, what was
         /// acknowledged within this interval may be lost. A longer interval reduces disk I/O. 0s: [nothing is
         /// acknowledged before it is on disk](../explanations/persistence.md#fsync-before-every-acknowledgement).

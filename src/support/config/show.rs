@@ -6,7 +6,7 @@ use toml::Value;
 use super::channels::table_header;
 use super::secret::masked;
 use super::settings::{CHANNEL_SETTINGS, settings};
-use super::{Config, Namespace};
+use super::{Config, Namespace, data_dir};
 
 impl Config {
     /// Formats the configuration as TOML. Loading the result gives the same configuration, except for secrets.
@@ -16,6 +16,10 @@ impl Config {
             let name = file.enter_table_of(setting.key);
             match setting.get(self) {
                 Some(value) => file.value(name, &masked(&value), self.origins.get(setting.key)),
+                // A layer has turned the setting off, and its default would turn it on.
+                None if setting.key == "data_dir" && self.origins.contains_key(setting.key) => {
+                    file.value(name, &data_dir::NONE.into(), self.origins.get(setting.key));
+                }
                 None => file.line(format_args!("# {name} is not set")),
             }
         }

@@ -8,6 +8,7 @@ use super::layers::Flag;
 use super::*;
 
 mod centrifugo;
+mod data_dir;
 mod environment;
 mod secrets;
 
@@ -75,7 +76,8 @@ fn the_default_is_one_node_on_loopback() {
     assert_eq!(config.listen.to_string(), "127.0.0.1:8000");
     assert_eq!(config.mesh_address(), None);
     assert_eq!(config.name.as_str(), "web-1");
-    assert_eq!(config, Config { name: config.name.clone(), ..Config::default() });
+    let data_dir = Some("orbweb-data/port-8000".into());
+    assert_eq!(config, Config { name: config.name.clone(), data_dir, ..Config::default() });
 }
 
 #[test]
@@ -319,7 +321,7 @@ fn conflicts_name_both_settings() {
             vec!["`dev`", "`listen`", "--dev-anywhere"],
         ),
         (flag("dev_anywhere", "true"), vec!["`dev_anywhere`", "`dev`"]),
-        (flag("data_sync", "0s"), vec!["`data_sync`", "`data_dir`"]),
+        (flag("data_sync", "0s").flag("data_dir", "none"), vec!["`data_sync`", "`data_dir`"]),
         (
             file("[client]\npong_timeout = \"25s\""),
             vec!["`client.pong_timeout` (25s)", "`client.ping_interval` (25s)"],

@@ -40,6 +40,8 @@ impl Server {
             .arg(program)
             .args(args)
             .current_dir(directory)
+            // Each node gets its default data directory below the working directory.
+            .env_remove("STATE_DIRECTORY")
             .stdin(Stdio::null())
             .stdout(out.try_clone()?)
             .stderr(out)

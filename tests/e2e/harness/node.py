@@ -5,6 +5,7 @@ import os
 import pathlib
 import random
 import secrets
+import shutil
 import signal
 import socket
 import subprocess
@@ -62,6 +63,7 @@ def orbweb(*arguments, within=DEADLINE_S, env=None, check=True):
 def clean_environment():
     """The environment without node settings, except a drain notice of zero: no load balancer needs one here."""
     kept = {key: value for key, value in os.environ.items() if not key.startswith("ORBWEB_")}
+    kept.pop("STATE_DIRECTORY", None)
     return {**kept, "RUST_BACKTRACE": "1", "NO_COLOR": "1", "ORBWEB_DRAIN_NOTICE": "0s"}
 
 
@@ -94,6 +96,7 @@ class Node:
         lifelines=True,
         one_thread=False,
         binary=BINARY,
+        disk=True,
     ):
         self.name = name
         self.directory = pathlib.Path(directory)
@@ -110,6 +113,9 @@ class Node:
         self.one_thread = one_thread
         # A test may replace it between two starts, as an upgrade does.
         self.binary = pathlib.Path(binary)
+        # The default of `data_dir`, as under systemd. Without a disk, the node forgets everything when it exits.
+        self.data_dir = self.directory / f"{name}.{self.port}.data"
+        self.disk = disk
         self._tcp_blocker = None
         self.full_args = None
         self.process = None
@@ -157,6 +163,19 @@ class Node:
         """Assigns new ports to the node, effective at its next start."""
         self.port, self.mesh_port = free_port(), free_port()
 
+    def wipe(self):
+        """Deletes the data directory of a stopped node, as if its machine were replaced."""
+        assert not self.running, f"{self} runs"
+        if self.data_dir.exists():
+            shutil.rmtree(self.data_dir)
+        return self
+
+    def storage_settings(self):
+        if self.disk:
+            return {"STATE_DIRECTORY": str(self.data_dir)}
+        # Release 0.7 would take "none" for a path, and has no directory by default.
+        return {} if self.binary.parent.name == "released" else {"ORBWEB_DATA_DIR": "none"}
+
     def command(self):
         if self.full_args is not None:
             return [*self.prefix, str(self.binary), *self.full_args]
@@ -182,7 +201,7 @@ class Node:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=subprocess.STDOUT,
-                env=clean_environment() | thread_settings(self.one_thread),
+                env=clean_environment() | thread_settings(self.one_thread) | self.storage_settings(),
                 start_new_session=True,
             )
         return self

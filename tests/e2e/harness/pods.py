@@ -90,6 +90,9 @@ class Kubernetes:
                 return f"host-of-{pod}"
             assert item["valueFrom"] == {"fieldRef": {"fieldPath": "metadata.name"}}
             return pod
+        if item["name"] in ("ORBWEB_DATA_DIR", "STATE_DIRECTORY"):
+            # The volume of a pod outlives it.
+            return str(self._nodes.directory / f"{pod}.volume")
         mounted = self._container["volumeMounts"][0]["mountPath"]
         return item["value"].replace(mounted, str(self._nodes.directory))
 

@@ -137,13 +137,11 @@ async def wait_replicated(nodes: Cluster) -> None:
 
 
 @contextlib.asynccontextmanager
-async def redis_cluster(size: int, on_disk: bool = False, **options: object) -> AsyncIterator[Cluster]:
+async def redis_cluster(size: int, on_disk: bool = True, **options: object) -> AsyncIterator[Cluster]:
     """Like `cluster`, but each node has a `redis_port`."""
-    async with cluster(size, start=False, **options) as nodes:
+    async with cluster(size, start=False, disk=on_disk, **options) as nodes:
         for node in nodes:
             open_redis(node)
-            if on_disk:
-                node.args += ["--set", f"data_dir={nodes.directory}/{node.name}"]
         await start_all(nodes)
         yield nodes
 
