@@ -62,9 +62,12 @@ impl Application for Server {
         }
     }
 
-    fn on_node(event: NodeEvent<Self>, cx: &mut Cx<'_>) {
+    fn on_node(event: NodeEvent<'_, Self>, cx: &mut Cx<'_>) {
         match event {
             NodeEvent::CaughtUp => cx.out.has_caught_up = true,
+            NodeEvent::Synced(batch) => {
+                cx.out.responses.extend(cx.node.app.unsynced.release(batch))
+            }
             NodeEvent::Promised(slot, _) | NodeEvent::Rerouted(slot, Route::Redirect(_)) => {
                 cx.node.app.waiting.remove(&slot);
             }
@@ -130,7 +133,11 @@ fn complete(slot: &mut Owned<'_>, entry: Entry<Server>, cx: &mut Cx<'_>) {
     let Some(request) = entry.waiters else { return };
 
     match &*entry.change {
-        Change::Append(_) => cx.out.responses.push(Response { request, numbers: Vec::new() }),
+        Change::Append(_) => {
+            let response = Response { request, numbers: Vec::new() };
+            let node = &mut *cx.node;
+            cx.out.responses.extend(node.app.unsynced.hold(slot.id, response, &mut node.disk));
+        }
         Change::Write { version, .. } => {
             let response = Response { request, numbers: data.register.values(Some(version.stamp)) };
             match slot.owner.is_confirmed() {

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use orbweb_primitives::ids::{Epoch, Incarnation, Slot};
 use orbweb_primitives::time::Millis;
 
-use crate::config::{Config, Scenario};
+use crate::config::{Config, Disks, Scenario};
 use crate::host::Host;
 use crate::requests::{Operation, Request, Response};
 
@@ -24,8 +24,10 @@ struct Seen {
 #[derive(Default)]
 pub(crate) struct Checker {
     seen: BTreeMap<Slot, Seen>,
-    /// The nodes that have ever stored each item or value; with synced disks, on the disk.
+    /// The nodes that have ever stored each item or value.
     holders: BTreeMap<u64, BTreeSet<usize>>,
+    /// Those that have had it on their disks.
+    disks: BTreeMap<u64, BTreeSet<usize>>,
     /// Each promise that a node has made, and when.
     promises: BTreeMap<(Incarnation, Slot), Vec<(Epoch, Millis)>>,
 }
@@ -34,6 +36,12 @@ impl Checker {
     pub(crate) fn record_stored(&mut self, node: usize, numbers: impl IntoIterator<Item = u64>) {
         for number in numbers {
             self.holders.entry(number).or_default().insert(node);
+        }
+    }
+
+    pub(crate) fn record_synced(&mut self, node: usize, numbers: impl IntoIterator<Item = u64>) {
+        for number in numbers {
+            self.disks.entry(number).or_default().insert(node);
         }
     }
 
@@ -88,7 +96,10 @@ impl Checker {
                 if has_single_faults {
                     check_current(&seen.items, response)?;
                 }
-                record(&mut seen.items, numbers, now);
+                // A reader may get an item before any disk has it, and overlapping crashes may then take it.
+                if has_single_faults || config.disks != Disks::Default {
+                    record(&mut seen.items, numbers, now);
+                }
             }
             Operation::Write | Operation::ReadRegister => {
                 if has_single_faults || config.needs_majority {
@@ -103,7 +114,16 @@ impl Checker {
 
     /// Checks that enough nodes have stored a write that is acknowledged.
     fn check_holders(&self, request: &Request, host: &Host, config: &Config) -> Result<()> {
-        let holders = self.holders.get(&request.number).cloned().unwrap_or_default();
+        let disks = self.disks.get(&request.number).cloned().unwrap_or_default();
+        ensure!(
+            !disks.is_empty() || !config.disks.are_durable(),
+            "I14: {request:?} is acknowledged, but on no disk"
+        );
+
+        let holders = match (config.disks, request.operation) {
+            (Disks::Synced, _) | (Disks::Default, Operation::Write) => disks,
+            _ => self.holders.get(&request.number).cloned().unwrap_or_default(),
+        };
         ensure!(
             holders.len() >= config.copies.into(),
             "I4: {request:?} is acknowledged, but only on {holders:?}"

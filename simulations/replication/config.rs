@@ -1,4 +1,5 @@
 //! The cluster of a run, and the kind of its faults. The seed decides both.
+use orbweb_replication::SyncPolicy;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -8,8 +9,25 @@ pub(crate) enum Disks {
     None,
     /// A crash loses the changes of the last second.
     Lazy,
-    /// A change is acknowledged only once it is synced.
+    /// The register is committed only once it is synced, and an item is acknowledged only once its owner has synced it.
+    Default,
+    /// Each change is committed only once it is synced.
     Synced,
+}
+
+impl Disks {
+    pub(crate) fn policy(self) -> SyncPolicy {
+        match self {
+            Self::None | Self::Lazy => SyncPolicy::Periodic,
+            Self::Default => SyncPolicy::BeforeAcknowledgement,
+            Self::Synced => SyncPolicy::BeforeCommit,
+        }
+    }
+
+    /// Whether all that is acknowledged is on a disk.
+    pub(crate) fn are_durable(self) -> bool {
+        self.policy() != SyncPolicy::Periodic
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
@@ -60,7 +78,10 @@ impl Config {
             copies: if nodes > 3 { pick(rng, &[2, 2, 2, 3]) } else { 2 },
             zones: pick(rng, &[0, 0, 0, 2, 3]),
             needs_majority,
-            disks: pick(rng, &[Disks::None, Disks::Lazy, Disks::Synced]),
+            disks: pick(
+                rng,
+                &[Disks::None, Disks::Lazy, Disks::Default, Disks::Default, Disks::Synced],
+            ),
             replica_wait_ms: pick(rng, &[4_000, 15_000]),
             failure_timeout_ms: pick(rng, &[400, 1_000, 3_000]),
             part_ms: pick(rng, &[5, 100, 400]),

@@ -7,7 +7,7 @@ use orbweb_primitives::frames::{Lane, SNAPSHOT_PART_BYTES};
 use orbweb_primitives::ids::{Incarnation, Slot, Stamp};
 use orbweb_primitives::time::Millis;
 use orbweb_replication::{
-    CommitRule, Measured, MessageOf, NextPart, RegisteredData, Replicated, SummaryScope,
+    CommitRule, DiskRule, Measured, MessageOf, NextPart, RegisteredData, Replicated, SummaryScope,
 };
 
 use crate::list::List;
@@ -152,6 +152,13 @@ impl Replicated for Server {
                 CommitRule::RegisteredSet
             }
             Change::Write { .. } | Change::Append(_) => CommitRule::AnyReplicas,
+        }
+    }
+
+    fn disk_rule(change: &Change) -> DiskRule {
+        match change {
+            Change::Write { .. } => DiskRule::EveryDisk,
+            Change::Append(_) => DiskRule::AnyDisk,
         }
     }
 

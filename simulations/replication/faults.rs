@@ -7,7 +7,7 @@ use orbweb_primitives::frames::Lane;
 use rand::Rng;
 use rand::seq::SliceRandom;
 
-use crate::config::{Disks, Scenario, pick};
+use crate::config::{Scenario, pick};
 use crate::network::LinkFault;
 use crate::world::{Event, World};
 
@@ -115,7 +115,7 @@ impl World {
     }
 
     fn crash(&mut self, node: usize, downtime_ms: u64) {
-        let loses_data = self.config.disks != Disks::Synced;
+        let loses_data = !self.config.disks.are_durable();
         if self.hosts[node].is_none() || loses_data && self.has_lost_data {
             return;
         }

@@ -102,9 +102,7 @@ impl Host {
     }
 
     fn restore(&mut self, disk: &DiskImage, config: &Config, now: Millis) {
-        if config.disks == Disks::Synced {
-            self.node.disk.require_synced_changes();
-        }
+        self.node.disk.set_policy(config.disks.policy());
         if config.needs_majority {
             self.node.disk.require_synced_votes();
         }
@@ -208,7 +206,7 @@ impl Host {
 
         let batch = self.replication.start_batch(|_| false, &mut self.node.disk);
         if batch.has_votes {
-            self.votes = self.replication.votes(config.disks == Disks::Synced, now, &self.node);
+            self.votes = self.replication.votes(config.disks.are_durable(), now, &self.node);
         }
         self.batch = Some((batch.number, self.image(self.votes.clone())));
         self.batch_started_at = now;

@@ -3,7 +3,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use orbweb_primitives::ids::Slot;
 use orbweb_primitives::time::Millis;
-use orbweb_replication::{CommitRule, Context, Entry, Node, OwnedSlot, Replica, SetPhase};
+use orbweb_replication::{
+    AfterSync, CommitRule, Context, Entry, Node, OwnedSlot, Replica, SetPhase,
+};
 
 use crate::data::{Change, Data};
 use crate::register::{Content, Version};
@@ -36,6 +38,8 @@ pub(crate) struct Response {
 #[derive(Debug, Default)]
 pub(crate) struct Server {
     pub(crate) waiting: BTreeMap<Slot, Vec<Request>>,
+    /// The responses to appends that wait for the disk.
+    pub(crate) unsynced: AfterSync<Response>,
     /// The slots that stand for large ones.
     pub(crate) large_slots: BTreeSet<Slot>,
 }

@@ -304,10 +304,7 @@ impl World {
             }
             NodeEvent::Synced => {
                 let (image, out) = host.finish_batch(now);
-                if self.config.disks == Disks::Synced {
-                    self.checker
-                        .record_stored(node, image.data.values().flat_map(|data| data.numbers()));
-                }
+                self.checker.record_synced(node, image.data.values().flat_map(|it| it.numbers()));
                 self.disks[node] = image;
                 self.finish_event(node, out)
             }
@@ -390,9 +387,7 @@ impl World {
     fn finish_event(&mut self, node: usize, out: Output) -> Result<()> {
         let host = self.hosts[node].as_ref().expect("it has just run");
         let me = host.node.me;
-        if self.config.disks != Disks::Synced {
-            self.checker.record_stored(node, out.stored.iter().copied());
-        }
+        self.checker.record_stored(node, out.stored.iter().copied());
 
         self.checker.check_promises(host, self.now)?;
         for response in &out.responses {

@@ -29,7 +29,9 @@ use crate::node::maintenance::engine_load::EngineLoadMonitor;
 use crate::node::maintenance::event_log::{self, EventLog};
 use crate::node::maintenance::fault_monitor::FaultMonitor;
 use crate::node::maintenance::memory_monitor::MemoryMonitor;
-use crate::node::maintenance::persistence::{LoadedData, Persistence, PersistenceHandles};
+use crate::node::maintenance::persistence::{
+    LoadedData, Persistence, PersistenceHandles, sync_policy,
+};
 use crate::node::maintenance::stats_collector::StatsCollector;
 use crate::node::maintenance::token_keys::JwksKeys;
 use orbweb_api::{Api, ApiMetrics, EngineAccess, NodeContext};
@@ -270,9 +272,7 @@ pub(crate) fn with_remedy(error: DataDirError) -> anyhow::Error {
 fn new_state_machine(SharedHandles { config, id, .. }: &SharedHandles) -> SharedStateMachine {
     let mut state_machine =
         StateMachine::new(id.incarnation, state_machine_settings(config), rand::random());
-    if config.data_dir.is_some() && config.data_sync.is_zero() {
-        state_machine.disk().require_sync();
-    }
+    state_machine.disk().set_sync_policy(sync_policy(config));
     if config.has_durable_votes() {
         state_machine.disk().require_synced_votes();
     }

@@ -1,7 +1,7 @@
 """Repeatedly kills all nodes at once under load and restarts them; run by `tests/bench/measure crash`.
 
-An SDK client must resume each time. Fails if a publication is lost that was acknowledged before the last disk
-write; with `--sync-ms 0`, if any acknowledged publication is lost. With `--copies 1 --lose-disk 1`, one disk is
+An SDK client must resume each time. Fails if an acknowledged publication is lost; with an interval in `--sync`,
+or with `--lose-disk 1`, only if it was acknowledged before the last disk write. With `--copies 1 --lose-disk 1`, one disk is
 lost each time, and the run fails unless it detects the loss.
 """
 
@@ -19,7 +19,6 @@ NUMBERS = {
     "rounds": (50, "how often"),
     "load_ms": (1500, "how long clients publish before each"),
     "copies": (2, "nodes that hold each publication"),
-    "sync_ms": (100, "`data_sync`"),
     "lose_disk": (0, "1: a disk is lost each time"),
 }
 
@@ -29,14 +28,16 @@ async def client(c: Cluster, of: str) -> object:
 
 
 def main() -> None:
-    options = add_int_options(parser(__doc__, "crash"), NUMBERS).parse_args()
+    arguments = add_int_options(parser(__doc__, "crash"), NUMBERS)
+    arguments.add_argument("--sync", default="", help="`data_sync` [not set]")
+    options = arguments.parse_args()
     loses = bool(options.lose_disk)
     results = asyncio.run(
         rounds(
             options.rounds,
             options.load_ms / 1000,
             options.copies,
-            f"{options.sync_ms}ms" if options.sync_ms else "0s",
+            options.sync,
             loses,
             None if loses else client,
             log=lambda text: print(text, file=sys.stderr, flush=True),

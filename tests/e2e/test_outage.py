@@ -96,7 +96,7 @@ async def test_nodes_that_are_stopped_one_after_the_other_all_keep_the_data() ->
 
 
 async def test_nodes_serve_without_one_whose_disk_fails() -> None:
-    async with disks_of_all(3, "--set", "data_sync=0s") as c:
+    async with disks_of_all(3) as c:
         assert set(await publish(c, CHANNELS, size=4_000)) == {1}
         for node in c:
             node.kill()
@@ -114,7 +114,7 @@ async def test_nodes_serve_without_one_whose_disk_fails() -> None:
 
 
 async def test_a_node_whose_last_write_fails_reports_it_on_exit() -> None:
-    async with with_disks(1) as c:
+    async with with_disks(1, "--set", "data_sync=100ms") as c:
         c[0].terminate()
         assert await c[0].exit_code() == 0
         c[0].prefix = SMALL_FILES
@@ -201,9 +201,8 @@ async def test_clients_resume_after_all_nodes_were_killed_at_once(sdk: str) -> N
     async def client(c: Cluster, of: str) -> object:
         return await connect(sdk, c[0], token=of)
 
-    [result] = await rounds(1, loaded_s=1.5, client=client, write_lag_s_max=math.inf)
-    assert result.lost == 0
-    assert_timing(result.write_lag_s <= WRITE_LAG_S_MAX, result)
+    [result] = await rounds(1, loaded_s=1.5, client=client)
+    assert (result.lost, result.lost_late) == (0, 0)
 
 
 async def test_a_node_with_a_new_disk_is_not_mistaken_for_a_running_cluster() -> None:
@@ -238,6 +237,12 @@ async def test_a_node_finds_its_data_under_a_new_name() -> None:
         await start_all(c)
         async with api(c[0]) as server:
             assert (await server.publish(PublishRequest(channel="chat:a", data=2))).offset == 2
+
+
+async def test_with_an_interval_a_crash_costs_at_most_that() -> None:
+    [result] = await rounds(1, loaded_s=1.5, sync="100ms", write_lag_s_max=math.inf)
+    assert result.lost == 0
+    assert_timing(result.write_lag_s <= WRITE_LAG_S_MAX, result)
 
 
 async def test_writes_that_are_acknowledged_after_fsync_are_never_lost() -> None:

@@ -340,7 +340,10 @@ impl StateMachine {
             members_may_return || members.any(|member| member.id.incarnation != self.me);
         let roles = self.ownership.roles();
         let handed_over = roles.owned + roles.claiming == 0 && self.ownership.is_handoff_complete();
-        if !has_peers || (handed_over && self.router.is_idle() && self.fanout.is_idle()) {
+        let is_idle = self.router.is_idle()
+            && self.fanout.is_idle()
+            && !self.ownership.has_unsynced_results();
+        if !has_peers || handed_over && is_idle {
             self.drained = true;
             actions.push(Action::Drained);
         }

@@ -44,7 +44,7 @@ pub const PROTOCOL_MIN: u16 = 8;
 ///    `tests/fixtures/golden/frames-N.txt`, where N is the version. If that file is new, add it to `FRAMES` in
 ///    `golden.rs`.
 /// 9. Use the feature in the upgrade tests (`tests/e2e/test_rolling.py`).
-pub const PROTOCOL_MAX: u16 = 8;
+pub const PROTOCOL_MAX: u16 = 9;
 /// Maximum size of a gossip message: the gossip library, chitchat, caps a delta at 65,507 bytes, and a digest of 1,000
 /// nodes adds 56,000.
 pub const GOSSIP_BYTES_MAX: usize = 192 << 10;

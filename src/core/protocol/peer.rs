@@ -50,9 +50,9 @@ pub use snapshot::{
     UserSnapshot,
 };
 pub use value::{
-    ChangeLink, EpochChanges, HistoryOrigin, KnownTable, MemberBase, PurgedKey, RecentChange,
-    ReplySnapshot, TableChange, TablePart, TableVersion, ValueDelta, ValueSnapshot, ValuesSnapshot,
-    VersionVector,
+    ChangeLink, EpochChanges, HistoryOrigin, KnownTable, MemberBase, PROTOCOL_OF_LONE_REPLIES,
+    PurgedKey, RecentChange, ReplySnapshot, TableChange, TablePart, TableVersion, ValueDelta,
+    ValueSnapshot, ValuesSnapshot, VersionVector,
 };
 pub use version_vector::{ARCHIVED_EPOCHS_MAX, HISTORY_EPOCHS_MAX, HISTORY_ORIGINS_MAX};
 

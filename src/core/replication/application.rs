@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use crate::disk::SyncedBatch;
 use crate::log::Entry;
 use crate::node::Context;
 use crate::replicated::Replicated;
@@ -24,7 +25,7 @@ pub trait Application: Replicated {
         cx: &mut Context<'_, Self>,
     );
     /// Handles an event that needs no slot's state.
-    fn on_node(event: NodeEvent<Self>, cx: &mut Context<'_, Self>);
+    fn on_node(event: NodeEvent<'_, Self>, cx: &mut Context<'_, Self>);
     /// Merges a part of a snapshot into a replica, in any role. `None` if it doesn't continue the earlier parts.
     fn merge(
         slot: &mut SlotState<Self>,
@@ -116,7 +117,7 @@ pub enum ReplicaEvent<'a, A: Replicated> {
 
 /// What happens on a node.
 #[derive(Debug)]
-pub enum NodeEvent<A: Replicated> {
+pub enum NodeEvent<'a, A: Replicated> {
     /// This node starts to claim a slot.
     Claiming(Slot),
     /// A claim has made progress, for a diagnostic log.
@@ -129,6 +130,8 @@ pub enum NodeEvent<A: Replicated> {
     Rerouted(Slot, Route),
     /// This joining node has replicas of all slots that it will own or follow.
     CaughtUp,
+    /// A batch is on the disk. Send the messages that it releases from an [`AfterSync`](crate::AfterSync).
+    Synced(&'a SyncedBatch),
     /// Send what was buffered during the event. Only probes follow, so they also cover that.
     Flushing,
 }

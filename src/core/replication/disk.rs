@@ -1,19 +1,51 @@
 //! What waits for this node's disk. The application writes the data, in numbered batches. The protocol only needs to
 //! know when a batch is taken and when it is synced.
+mod held;
+mod stored;
 mod unsynced;
 mod votes;
 
+use crate::mutant::{Rule, is_disabled};
+pub use held::AfterSync;
 use orbweb_primitives::frames::Predecessor;
 use orbweb_primitives::ids::Slot;
 use orbweb_primitives::time::Millis;
+pub(crate) use stored::StoredIndex;
+pub use unsynced::SyncedBatch;
 use unsynced::UnsyncedAcks;
 pub(crate) use unsynced::{AppliedRange, InFlightBatch};
 pub(crate) use votes::Vote;
 use votes::VoteJournal;
 
+/// What waits for a node's disk. Other nodes needn't know it, so it may differ between nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum SyncPolicy {
+    /// Nothing does. The node has no disk, or writes it at intervals.
+    #[default]
+    Periodic,
+    /// The commit of registered data does, and so do snapshots. Other changes are committed from memory, and only their
+    /// acknowledgements wait, in an [`AfterSync`].
+    BeforeAcknowledgement,
+    /// Every commit does.
+    BeforeCommit,
+}
+
+/// How much a disk needs a change. With the [`SyncPolicy`], it decides whether the commit waits for the disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskRule {
+    /// The change is never written: nothing depends on it once all its replicas have restarted.
+    Volatile,
+    /// It is written, and one disk is enough: the next owner merges whatever it finds.
+    AnyDisk,
+    /// It changes the registered data. The next owner relies on any one replica of the set, also a restarted one, so each
+    /// needs it on its disk.
+    EveryDisk,
+}
+
 /// The protocol's side of the disk. Without a disk, nothing ever waits.
 #[derive(Debug, Default)]
 pub struct Disk {
+    policy: SyncPolicy,
     pub(crate) acks: UnsyncedAcks,
     pub(crate) votes: VoteJournal,
     /// The earlier runs whose data this node has restored.
@@ -31,12 +63,20 @@ pub struct DiskBatch {
     pub has_votes: bool,
     /// Whether the protocol must learn when the batch is synced.
     pub has_waiters: bool,
+    /// Whether other nodes may rely on this disk for the batch, also after a restart. A loss of it must then be detected.
+    pub is_relied_on: bool,
 }
 
 impl Disk {
-    /// Makes this node count as a replica only for what is on its disk. Call this before the first event.
-    pub fn require_synced_changes(&mut self) {
-        self.acks.enable();
+    /// Sets what waits for the disk. Call this before the first event.
+    pub fn set_policy(&mut self, policy: SyncPolicy) {
+        self.policy = policy;
+    }
+
+    /// What waits for the disk.
+    #[inline]
+    pub fn policy(&self) -> SyncPolicy {
+        self.policy
     }
 
     /// Makes this node promise a slot or register a replica set only once its disk has that. Call this before the
@@ -45,15 +85,28 @@ impl Disk {
         self.votes.require_sync();
     }
 
-    /// Whether this node counts as a replica only for what is on its disk.
-    pub fn syncs_changes(&self) -> bool {
-        self.acks.is_enabled()
+    /// Whether this node counts as a replica of such a change only once its disk has it.
+    #[inline]
+    pub fn delays_commit(&self, rule: DiskRule) -> bool {
+        let is_delayed = match self.policy {
+            SyncPolicy::Periodic => false,
+            SyncPolicy::BeforeAcknowledgement => rule == DiskRule::EveryDisk,
+            SyncPolicy::BeforeCommit => rule != DiskRule::Volatile,
+        };
+        is_delayed && !is_disabled(Rule::PersistFirst)
     }
 
-    /// Records that the next batch has data of a slot.
+    /// Whether the disk has all registered data that this node has acknowledged, also after a power loss.
+    pub fn is_always_complete(&self) -> bool {
+        self.policy != SyncPolicy::Periodic
+    }
+
+    /// Records that the next batch has data of a slot that is no change of its log.
     #[inline]
     pub fn record_write(&mut self, slot: Slot) {
-        self.acks.add(slot);
+        if self.policy == SyncPolicy::BeforeCommit {
+            self.acks.request_sync(slot);
+        }
     }
 
     /// Makes the next batch include the votes.
@@ -69,12 +122,16 @@ impl Disk {
 
     /// Records that a write takes too long. It may still succeed.
     pub fn record_stall(&mut self) {
-        self.acks.record_stall();
+        if self.policy != SyncPolicy::Periodic {
+            self.acks.record_stall();
+        }
     }
 
     /// Records that the batch with this number couldn't be written.
     pub fn record_failure(&mut self, number: u64) {
-        self.acks.record_write_failure(number);
+        if self.policy != SyncPolicy::Periodic {
+            self.acks.record_write_failure(number);
+        }
         self.votes.record_failure();
     }
 

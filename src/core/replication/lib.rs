@@ -56,6 +56,13 @@
 //! followers have it. All that is older reaches a new follower as a snapshot (`procedures/snapshots.rs`). Only a follower
 //! with both is a *full replica*.
 //!
+//! # Disks
+//!
+//! What "a node stores it" means depends on the node's [`SyncPolicy`] and the change's [`DiskRule`]. By default, a node
+//! counts as a replica of registered data only once its disk has that. Any other change is committed from memory, so that
+//! readers get it at once, and the application holds back only its acknowledgement ([`AfterSync`]). The one disk that
+//! then has the change drops it only when another has it: acknowledgements of snapshots and of orphans wait, too.
+//!
 //! # Why a registered set loses no commit
 //!
 //! This is Vertical Paxos, with the cluster's own majority as the master of configurations.
@@ -147,7 +154,7 @@ pub use application::{
 };
 pub use backoff::Backoff;
 pub use counters::Counters;
-pub use disk::{Disk, DiskBatch};
+pub use disk::{AfterSync, Disk, DiskBatch, DiskRule, SyncPolicy, SyncedBatch};
 pub use log::{Entry, Log, UNCOMMITTED_BYTES_MAX, UNCOMMITTED_MAX};
 pub use message::{ForSlot, Measured, Message};
 pub use node::{Context, Node};

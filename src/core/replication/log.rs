@@ -14,6 +14,7 @@ use std::collections::VecDeque;
 use std::collections::vec_deque::{Iter, IterMut};
 use std::sync::Arc;
 
+use crate::disk::StoredIndex;
 use crate::replicated::{CommitRule, Replicated};
 pub(crate) use follower::FollowerProgress;
 pub(crate) use followers::SnapshotDue;
@@ -41,9 +42,8 @@ pub struct Log<A: Replicated> {
     committed: u64,
     uncommitted: VecDeque<Entry<A>>,
     uncommitted_bytes: usize,
-    /// Up to this index, this node counts itself as a replica. `u64::MAX`: always, because it doesn't wait for its
-    /// disk. `None`: not yet, because even the data from before the log isn't on the disk.
-    durable: Option<u64>,
+    /// Up to where this node counts itself as a replica.
+    pub(crate) stored: StoredIndex,
     /// Changes up to this index were inherited with the slot. An earlier owner may have acknowledged them.
     last_inherited: u64,
     followers: SmallMap<Incarnation, FollowerProgress, 1>,
@@ -142,9 +142,8 @@ impl<A: Replicated> Log<A> {
 }
 
 impl<A: Replicated> Log<A> {
-    /// Creates the log of a slot that was just won. `started_empty`: the slot never had data. `waits_for_disk`: this
-    /// node counts as a replica only for what is on its disk.
-    pub(crate) fn new(started_empty: bool, waits_for_disk: bool) -> Self {
+    /// Creates the log of a slot that was just won. `started_empty`: the slot never had data.
+    pub(crate) fn new(started_empty: bool) -> Self {
         Self {
             first: 1,
             changes: VecDeque::new(),
@@ -152,7 +151,7 @@ impl<A: Replicated> Log<A> {
             committed: 0,
             uncommitted: VecDeque::new(),
             uncommitted_bytes: 0,
-            durable: (!waits_for_disk).then_some(u64::MAX),
+            stored: StoredIndex::default(),
             last_inherited: 0,
             followers: SmallMap::default(),
             started_empty,
@@ -239,14 +238,14 @@ impl<A: Replicated> Log<A> {
         self.last_inherited = self.last();
     }
 
-    /// Records that this node's disk has the changes up to an index, and all data from before the log.
-    pub(crate) fn record_durable(&mut self, index: u64) {
-        self.durable = self.durable.max(Some(index));
-    }
-
     /// Up to this index, this node counts itself as a replica.
     pub(crate) fn durable(&self) -> u64 {
-        self.durable.unwrap_or(0).min(self.last())
+        self.stored.get(self.last()).unwrap_or(0)
+    }
+
+    /// Whether this node counts itself as a replica of a change, and of all before it.
+    fn is_durable(&self, index: u64) -> bool {
+        self.stored.get(self.last()) >= Some(index)
     }
 
     /// Asserts how the indexes of the log and of its followers relate.

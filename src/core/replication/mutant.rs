@@ -51,8 +51,10 @@ orbweb_primitives::rules! {
     ReadLease = "read-lease",
     /// A new owner commits the changes that it inherited with a slot before it serves reads.
     CommitInheritedFirst = "commit-inherited-first",
-    /// With `data_sync = "0s"`, a node counts a change as stored only once it is on its disk.
+    /// A node counts a change that must be on its disk as stored only once it is there.
     PersistFirst = "persist-first",
+    /// An owner calls a replica redundant only once its own disk has that data.
+    SyncBeforeRelease = "sync-before-release",
     /// An owner serves no registered data while all replicas of some of it may be missing.
     WaitForLatestData = "wait-for-latest-data",
     /// Without an agreed membership, an owner that may no longer serve gives up what it has just won without some nodes.

@@ -1,6 +1,7 @@
 //! What the protocol knows of the data that it replicates: sizes, digests and snapshots, and never their meaning.
 use std::fmt::Debug;
 
+use crate::disk::DiskRule;
 use crate::message::{Measured, Message};
 use orbweb_primitives::frames::Lane;
 use orbweb_primitives::ids::{Epoch, Incarnation, Slot, Stamp};
@@ -35,6 +36,8 @@ pub trait Replicated: Sized + Debug {
     fn change_bytes(change: &Self::Change) -> usize;
     /// Which nodes must store a change.
     fn commit_rule(change: &Self::Change) -> CommitRule;
+    /// Which disks need a change.
+    fn disk_rule(change: &Self::Change) -> DiskRule;
     /// Equal on two nodes if their replicas are.
     fn digest(data: &Self::Data) -> u64;
     /// Whether a replica has nothing that another node could lack.

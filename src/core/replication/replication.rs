@@ -1,5 +1,6 @@
 //! The state of the protocol on one node. `procedures` has its methods.
 use crate::claims::Claims;
+use crate::disk::AfterSync;
 use crate::handovers::Handovers;
 use crate::learner::{Learner, LearnerNotices};
 use crate::lease::Grants;
@@ -11,6 +12,8 @@ use crate::schedule::ClaimSchedule;
 use crate::slots::Slots;
 use crate::snapshots::PendingSnapshots;
 use crate::voter::Voter;
+use orbweb_primitives::frames::SlotDigest;
+use orbweb_primitives::ids::Incarnation;
 use orbweb_primitives::time::Millis;
 
 /// The replication protocol of one node. Its other half is the [`Node`](crate::Node) in each
@@ -28,6 +31,8 @@ pub struct Replication<A: Replicated> {
     pub(crate) registrations: Registrations,
     pub(crate) reconcile_pacer: ReconcilePacer,
     pub(crate) orphans: MergedOrphans,
+    /// The replicated orphans, with their nodes, whose acknowledgements wait for this node's disk.
+    pub(crate) unsynced_orphans: AfterSync<(Incarnation, SlotDigest)>,
     pub(crate) handovers: Handovers,
     pub(crate) voter: Voter,
     pub(crate) learner: Learner,
@@ -58,6 +63,7 @@ impl<A: Replicated> Replication<A> {
             registrations: Registrations::default(),
             reconcile_pacer: ReconcilePacer::default(),
             orphans: MergedOrphans::default(),
+            unsynced_orphans: AfterSync::default(),
             handovers: Handovers::default(),
             voter: Voter::default(),
             learner: Learner::default(),

@@ -1,4 +1,5 @@
 //! The simplest data, for unit tests: a change is its own size, and there are no snapshots.
+use crate::disk::DiskRule;
 use crate::message::Measured;
 use crate::replicated::{
     CommitRule, MessageOf, NextPart, RegisteredData, Replicated, SummaryScope,
@@ -29,6 +30,10 @@ impl Replicated for Numbers {
 
     fn commit_rule(_: &usize) -> CommitRule {
         CommitRule::AnyReplicas
+    }
+
+    fn disk_rule(_: &usize) -> DiskRule {
+        DiskRule::AnyDisk
     }
 
     fn digest(data: &Vec<usize>) -> u64 {

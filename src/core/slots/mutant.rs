@@ -47,9 +47,11 @@ orbweb_protocol::rules! {
     RetryGetsFirstReply = "retry-gets-first-reply",
     /// An owner returns a value only once it is committed.
     ValuesReadCommitted = "values-read-committed",
-    /// With `data_sync = "0s"`, a disk learns that the last change of values is committed.
+    /// The result of a publication, or of a change of a user, waits until a disk has that.
+    SyncBeforeResult = "sync-before-result",
+    /// Unless `data_sync` is an interval, a disk learns that the last change of values is committed.
     StoreCommits = "store-commits",
-    /// With `data_sync = "0s"`, the first write after a pause waits for the commit of an empty change.
+    /// Unless `data_sync` is an interval, the result of the first write after a pause waits for the commit of an empty change.
     ConfirmAfterPause = "confirm-after-pause",
     /// A later duplicate of a refused operation on values doesn't run.
     RefusedStaysRefused = "refused-stays-refused",

@@ -26,6 +26,10 @@ const MOVE_FACTOR: usize = 4;
 /// It may also add this many bytes, for the collections that it creates.
 const NEW_KEYS_BYTES: usize = 1 << 10;
 
+/// A reply that has read more than this isn't worth its space on a disk. A smaller one fits into the page that the
+/// change needs anyway.
+const LARGE_READ_BYTES: usize = 512;
+
 /// How a request changes the size of the stored data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Growth {
@@ -55,6 +59,8 @@ pub struct WriteMode {
 pub struct Executed {
     /// What the sender gets once the change is committed.
     pub reply: ValueReply,
+    /// Whether the reply is large, and has only data that the table still has. A disk then needs no copy of it.
+    pub is_large_read: bool,
     /// `None` if no step could have added data.
     pub growth: Option<Growth>,
     /// The change for the replication log, without the reply.
@@ -85,6 +91,10 @@ pub struct Execution<'a> {
     has_guards: bool,
     /// Whether a step could have added data.
     may_grow: bool,
+    /// The size of what the steps that only read have returned.
+    read_bytes: usize,
+    /// Whether the reply may have the only copy of data that the request removes, such as a job.
+    returns_removed: bool,
     /// The keys that the request has found expired.
     expired: SmallMap<ValueKey, ()>,
 }
@@ -105,6 +115,8 @@ impl<'a> Execution<'a> {
             linked_keys: None,
             has_guards: false,
             may_grow: false,
+            read_bytes: 0,
+            returns_removed: false,
             expired: SmallMap::new(),
         }
     }
@@ -130,10 +142,16 @@ impl<'a> Execution<'a> {
                 Some(keys.filter(|key| !script.lone_keys.contains(*key)).cloned().collect());
         }
 
+        let script_bytes = script.reply.len();
         let reply = match self.run(&script.transaction, SCRIPT_CHANGE_BYTES_MAX) {
             Some(ValueReply::Executed(_)) => Some(ValueReply::Script(script.reply)),
             refusal => refusal,
         };
+
+        // The script has done its reads elsewhere, and its steps return nothing of what they remove.
+        self.read_bytes = script_bytes;
+        self.returns_removed |=
+            self.written.values().any(|draft| !draft.exists() || draft.removed_member_bytes() > 0);
         self.finish(reply, SCRIPT_CHANGE_BYTES_MAX, now)
     }
 
@@ -144,6 +162,7 @@ impl<'a> Execution<'a> {
         now: Millis,
     ) -> Result<Executed, ErrorCode> {
         let reply = reply.ok_or(ErrorCode::LimitExceeded)?;
+        let is_large_read = self.read_bytes > LARGE_READ_BYTES && !self.returns_removed;
         let growth = self.growth();
         let (change, expired) = self.into_change(now);
 
@@ -151,7 +170,7 @@ impl<'a> Execution<'a> {
         if bytes > bytes_max {
             return Err(ErrorCode::LimitExceeded);
         }
-        Ok(Executed { reply, growth, change, bytes, expired })
+        Ok(Executed { reply, is_large_read, growth, change, bytes, expired })
     }
 
     /// Returns `None` if the reply would be too large.
@@ -245,7 +264,13 @@ impl<'a> Execution<'a> {
         self.may_grow |= steps.iter().any(|step| step.edit.may_grow());
         let outcomes = steps.iter().map(|step| {
             let outcome = self.execute_step(step, budget)?;
-            budget = budget.checked_sub(outcome.returned_bytes() + STEP_OVERHEAD_BYTES)?;
+            let bytes = outcome.returned_bytes();
+            budget = budget.checked_sub(bytes + STEP_OVERHEAD_BYTES)?;
+            if step.writes() {
+                self.returns_removed |= bytes > 0 || step.edit == ValueEdit::Delete;
+            } else {
+                self.read_bytes += bytes;
+            }
             Some(outcome)
         });
         outcomes.collect()

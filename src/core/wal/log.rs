@@ -19,6 +19,9 @@ use orbweb_protocol::slot_set::SlotSet;
 /// The buffer size at which records are handed to the OS.
 const WRITE_BUFFER_BYTES: usize = 1 << 20;
 
+/// The manifest lags behind the segments by at most this much cluster time, while writes continue.
+const MANIFEST_LAG_MS_MAX: u64 = 1_000;
+
 /// A failed write. Its records are not on disk, or only in part.
 #[derive(Debug)]
 pub struct WriteError {
@@ -39,6 +42,10 @@ pub struct DiskLog<F> {
     votes: Option<Arc<Votes>>,
     index: SegmentIndex,
     manifest: Manifest,
+    /// The cluster time at which the manifest was last written.
+    manifest_written_at_ms: u64,
+    /// Whether the current write may leave the manifest as it is.
+    may_skip_manifest: bool,
     /// The second on the wall clock in which all files were last seen.
     checked_at_s: u64,
     /// Whether the last file can be appended to.
@@ -70,6 +77,8 @@ impl<F: LogFiles> DiskLog<F> {
             votes,
             index,
             manifest: contents.readable.clone(),
+            manifest_written_at_ms: 0,
+            may_skip_manifest: false,
             checked_at_s: 0,
             appendable,
             unsynced,
@@ -137,6 +146,23 @@ impl<F: LogFiles> DiskLog<F> {
         }
 
         self.write_or_roll_back(records, time, members)
+    }
+
+    /// Like [`Self::write`], with one sync instead of two: the manifest may get the new length only with a later write. The
+    /// records are as durable, but if the disk loses them, the next run takes that for an interrupted write.
+    pub fn write_unlisted(
+        &mut self,
+        records: Vec<Record>,
+        time: WriteTime,
+        members: &Members,
+    ) -> Result<(), WriteError> {
+        let lag_ms = time.cluster_time_ms.saturating_sub(self.manifest_written_at_ms);
+        self.may_skip_manifest = lag_ms < MANIFEST_LAG_MS_MAX
+            && self.index.unneeded.is_empty()
+            && self.members.as_ref() == Some(members);
+        let written = self.write(records, time, members);
+        self.may_skip_manifest = false;
+        written
     }
 
     /// Syncs the `last` file of the earlier runs, and lists them all in the manifest. Release 0.5 keeps none, so an
@@ -256,7 +282,7 @@ impl<F: LogFiles> DiskLog<F> {
         self.check_files(length, time)?;
 
         self.votes = votes;
-        self.record_sync(length, written_slots, members)
+        self.record_sync(length, written_slots, members, cluster_time_ms)
     }
 
     /// Fails if another program has deleted or cut a file of this run. The last one has just got `appended` bytes. The
@@ -286,13 +312,16 @@ impl<F: LogFiles> DiskLog<F> {
         length: u64,
         written_slots: Vec<(Slot, Written)>,
         members: &Members,
+        cluster_time_ms: u64,
     ) -> io::Result<()> {
-        self.members = Some(members.clone());
+        if self.members.as_ref() != Some(members) {
+            self.members = Some(members.clone());
+        }
         self.written_bytes += length;
         let (&last, segment) =
             self.index.segments.iter_mut().next_back().expect("a file was just written");
         segment.bytes += length;
-        self.manifest.lengths.insert(last, segment.bytes);
+        let is_listed = self.manifest.lengths.insert(last, segment.bytes).is_some();
         for (slot, written) in written_slots {
             self.index.record_slot(slot, last, written);
         }
@@ -300,10 +329,14 @@ impl<F: LogFiles> DiskLog<F> {
         // A file that is deleted while the manifest lists it would count as lost.
         let obsolete: BTreeSet<u64> =
             self.index.obsolete().into_iter().chain(self.index.take_unneeded()).collect();
+        if self.may_skip_manifest && is_listed && obsolete.is_empty() {
+            return Ok(());
+        }
         self.manifest
             .lengths
             .retain(|file, _| self.index.segments.contains_key(file) && !obsolete.contains(file));
         self.manifest.write(&mut self.files)?;
+        self.manifest_written_at_ms = cluster_time_ms;
 
         for file in obsolete {
             self.delete(file);

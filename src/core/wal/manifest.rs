@@ -1,7 +1,7 @@
 //! The manifest lists the segments with their synced lengths. From a segment alone, a lost end looks like a write that a
 //! power loss has interrupted, and that nobody has acknowledged.
 //!
-//! It is synced after the segment, and before any acknowledgement. Its two copies are overwritten in turn, so a power
+//! It is synced after the segment, and before another node relies on this disk. Its two copies are overwritten in turn, so a power
 //! loss leaves one intact. A copy is a sequence of 64-bit little-endian numbers: a checksum, a sequence number, the
 //! number of segments, and the number and the length of each.
 use std::collections::BTreeMap;

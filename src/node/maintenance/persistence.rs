@@ -23,6 +23,7 @@ use orbweb_protocol::ids::{NodeName, Slot};
 use orbweb_protocol::time::WallClock;
 use orbweb_runtime::tasks::lock;
 use orbweb_runtime::timer::Timer;
+use orbweb_slots::disk::SyncPolicy;
 use orbweb_slots::replay::RecoveredState;
 use orbweb_storage::cluster_clock::ClusterClock;
 use orbweb_storage::health::DiskHealth;
@@ -38,6 +39,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const CLOCK_TOLERANCE_MS: u64 = 1_000;
 /// How often the cluster time is written to disk when there are no other changes.
 const CLOCK_WRITE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node writes the data for which nothing waits, such as a follower's publications. Until then, only one disk
+/// has them.
+const BACKGROUND_WRITE_INTERVAL: Duration = Duration::from_millis(100);
 /// The initial and the maximum backoff after a failed write.
 const RETRY_BACKOFF: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(30)];
 /// A write that takes this long counts as slow. A request may wait for two writes, and times out after 4.5 s.
@@ -53,8 +57,8 @@ pub(crate) struct Persistence {
     pub(crate) health: Arc<DiskHealth>,
     path: PathBuf,
     storage: Arc<dyn Storage>,
-    /// Zero means that data is synced as soon as an operation waits for it.
-    sync_interval: Duration,
+    /// How often data is written unless something waits for it.
+    write_interval: Duration,
     /// The setting `data_wait`: how long to wait at startup for nodes whose data may be newer.
     wait_timeout: Duration,
     replication_factor: usize,
@@ -116,6 +120,16 @@ impl LoadedData {
 
 /// The write-ahead log, and the result of a write to it.
 type WriteOutcome = (DiskLog<BoxedLogFiles>, Result<(), WriteError>);
+
+/// What waits for the node's disk.
+pub(crate) fn sync_policy(config: &Config) -> SyncPolicy {
+    match config.data_sync {
+        _ if config.data_dir.is_none() => SyncPolicy::Periodic,
+        None => SyncPolicy::BeforeAcknowledgement,
+        Some(Duration::ZERO) => SyncPolicy::BeforeCommit,
+        Some(_) => SyncPolicy::Periodic,
+    }
+}
 
 impl Persistence {
     /// Opens the data directory, if one is configured, and loads the data of the previous run.
@@ -181,11 +195,17 @@ impl Persistence {
             .map_err(|cause| DataDirError::Io { path: path.clone(), cause })?;
 
         let on_disk = contents.on_disk;
+        let write_interval = match config.data_sync {
+            None => BACKGROUND_WRITE_INTERVAL,
+            Some(Duration::ZERO) => CLOCK_WRITE_INTERVAL,
+            Some(interval) => interval,
+        };
+        let permitted_lag = config.data_sync.unwrap_or_default();
         let persistence = Self {
-            health: Arc::new(DiskHealth::new(cluster_clock, config.data_sync, former_name.clone())),
+            health: Arc::new(DiskHealth::new(cluster_clock, permitted_lag, former_name.clone())),
             path: path.clone(),
             storage,
-            sync_interval: config.data_sync,
+            write_interval,
             wait_timeout: config.data_wait,
             replication_factor: config.copies.into(),
             wall_clock,
@@ -265,11 +285,7 @@ impl Persistence {
     }
 
     async fn write_loop(&self, mut membership: Option<MembershipHandle>) {
-        let mut ticker = self.timer.ticker(if self.sync_interval.is_zero() {
-            CLOCK_WRITE_INTERVAL
-        } else {
-            self.sync_interval
-        });
+        let mut ticker = self.timer.ticker(self.write_interval);
         let mut backoff = RETRY_BACKOFF[0];
         let mut clock_written_at = Instant::now();
         loop {
@@ -339,8 +355,12 @@ impl Persistence {
             }
             let (has_more, number, has_waiters) = (batch.has_more, batch.number, batch.has_waiters);
             if !batch.is_empty() || write_clock {
-                let records = move || batch.into_records();
-                let (open_log, written) = self.write(log, records, time, members.clone()).await?;
+                let members = members.clone();
+                let write = move |log: &mut DiskLog<_>| match batch.is_relied_on {
+                    true => log.write(batch.into_records(), time, &members),
+                    false => log.write_unlisted(batch.into_records(), time, &members),
+                };
+                let (open_log, written) = self.write(log, write).await?;
                 log = open_log;
                 if let Err(WriteError { slots, cause }) = written {
                     let mark_unwritten = move |machine: &mut StateMachine, _| {
@@ -415,8 +435,10 @@ impl Persistence {
             return Ok(());
         };
         if written.is_ok() {
-            let end_record = || vec![Record::CleanShutdown];
-            let result = self.write(log, end_record, self.now(), members).await;
+            let time = self.now();
+            let end =
+                move |log: &mut DiskLog<_>| log.write(vec![Record::CleanShutdown], time, &members);
+            let result = self.write(log, end).await;
             written = result.map_or(Ok(()), |(_, result)| result);
         }
         let Err(WriteError { cause, .. }) = written else { return Ok(()) };
@@ -427,20 +449,18 @@ impl Persistence {
         Err(DataDirError::Incomplete { path: self.path.clone(), cause })
     }
 
-    /// Writes and syncs records. Returns `None` if the runtime shuts down.
+    /// Runs a write on a thread that may block. Returns `None` if the runtime shuts down.
     async fn write(
         &self,
         mut log: DiskLog<BoxedLogFiles>,
-        records: impl FnOnce() -> Vec<Record> + Send + 'static,
-        time: WriteTime,
-        members: Members,
+        write: impl FnOnce(&mut DiskLog<BoxedLogFiles>) -> Result<(), WriteError> + Send + 'static,
     ) -> Option<WriteOutcome> {
         let (sender, receiver) = oneshot::channel();
-        let write = move || {
-            let written = log.write(records(), time, &members);
+        let job = move || {
+            let written = write(&mut log);
             let _closed = sender.send((log, written));
         };
-        let mut done = self.storage.run(Box::new(write));
+        let mut done = self.storage.run(Box::new(job));
         let is_slow = timeout(SLOW_THRESHOLD, &mut done).await.is_err();
         self.health.set_slow(is_slow);
         if is_slow && timeout(HANG_THRESHOLD - SLOW_THRESHOLD, &mut done).await.is_err() {

@@ -31,7 +31,7 @@ impl Config {
         self.port_conflicts(&mut problems);
         self.hook_conflicts(&mut problems);
         self.event_conflicts(&mut problems);
-        if self.data_sync.is_zero() && self.data_dir.is_none() {
+        if self.data_sync.is_some_and(|it| it.is_zero()) && self.data_dir.is_none() {
             problems.push(
                 "`data_sync` is 0s, so nothing is acknowledged before it is on disk: also set `data_dir`"
                     .to_owned(),

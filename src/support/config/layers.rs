@@ -328,9 +328,6 @@ impl Loader {
                 default_name(host, &suffix).parse().expect("contains only allowed characters");
         }
         self.config.resolve_data_dir(process_env);
-        if !self.config.origins.contains_key("data_sync") {
-            self.config.data_sync = self.config.default_data_sync();
-        }
         self.config.resolve_secret_precedence();
         if matches!(self.config.origin("token.hmac_secret"), SettingOrigin::Environment(_)) {
             self.config.token.keys.extend(self.quoted_secret.take());

@@ -166,14 +166,15 @@ declare_settings! {
         /// /var/lib/orbweb under systemd and in the image, [below ./orbweb-data](node.md#the-data-directory) from a shell,
         /// and none with `dev`.
         pub data_dir: Option<PathBuf> => allowed("the path of a directory, or none");
-        /// Interval at which a node writes new data to `data_dir`. If all nodes lose power at once, what was
-        /// acknowledged within this interval may be lost. A longer interval reduces disk I/O. 0s: [nothing is
-        /// acknowledged before it is on disk](../explanations/persistence.md#fsync-before-every-acknowledgement).
-        /// With `partition = "majority"`, the default is 0s.
-        pub data_sync: Duration = Duration::from_millis(100) =>
+        /// Changes [what waits for the disk](persistence.md#what-waits-for-the-disk). By default, everything is on a disk
+        /// before it is acknowledged, and subscribers don't wait for that. 0s: it is on `copies` disks, and subscribers
+        /// wait, too. Any other value: nothing waits, and a node writes at this interval, so a power loss of all nodes may
+        /// lose what was acknowledged within it.
+        pub data_sync: Option<Duration> =>
             allowed("0s, or a duration from 10ms to 1m"),
             check(|t| {
-                t.is_zero() || (Duration::from_millis(10)..=Duration::from_secs(60)).contains(t)
+                let intervals = Duration::from_millis(10)..=Duration::from_secs(60);
+                t.is_none_or(|t| t.is_zero() || intervals.contains(&t))
             });
         /// How long a node that finds data in `data_dir` waits at startup for the other nodes of the cluster, whose
         /// data may be newer.
@@ -326,12 +327,6 @@ impl Config {
     /// Whether the node is one of a majority that must remember its votes and its data through a power loss.
     pub fn has_durable_votes(&self) -> bool {
         self.data_dir.is_some() && self.mesh_enabled() && self.partition == Partition::Majority
-    }
-
-    /// The value of `data_sync` unless it is set. A replica that may have lost a write can't serve linearizably without
-    /// the others. So with a longer interval, a majority would need an operator after a power loss that kills a machine.
-    pub fn default_data_sync(&self) -> Duration {
-        if self.has_durable_votes() { Duration::ZERO } else { Self::default().data_sync }
     }
 
     /// The origin of a key's value.

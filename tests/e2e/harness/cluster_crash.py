@@ -146,7 +146,7 @@ async def rounds(
     number: int,
     loaded_s: float,
     copies: int = 2,
-    sync: str = "100ms",
+    sync: str = "",
     lose_disk: bool = False,
     client: Callable[[Cluster, str], Awaitable[Any]] | None = None,
     log: Callable[[str], Any] = print,
@@ -154,11 +154,13 @@ async def rounds(
 ) -> list[CrashResult]:
     """Runs several full-cluster crashes in sequence.
 
-    `client(c, token)` connects an SDK client, which must resume each time. With `sync="0s"`, every acknowledged
-    publication must survive. Otherwise, those older than the last write or than `write_lag_s_max` must survive.
+    `client(c, token)` connects an SDK client, which must resume each time. `sync` is the setting `data_sync`.
+    By default and with "0s", every acknowledged publication must survive. With an interval, or by default if a disk is
+    lost, those older than the last write or than `write_lag_s_max` must survive.
     """
     results = []
-    args = ("--set", f"copies={copies}", "--set", f"data_sync={sync}")
+    args = ("--set", f"copies={copies}", *(("--set", f"data_sync={sync}") if sync else ()))
+    is_lossless = sync == "0s" or not (sync or lose_disk)
     async with with_disks(3, *args) as c, contextlib.AsyncExitStack() as stack:
         load = Load()
         if client:
@@ -171,7 +173,7 @@ async def rounds(
                 await feed.publish()
                 await feed.reached(alice)
             killed_at, durable_before = await kill_all(c, load, loaded_s)
-            durable_before = math.inf if sync == "0s" else durable_before
+            durable_before = math.inf if is_lossless else durable_before
             if lose_disk:
                 shutil.rmtree(c.directory / c[at % len(c)].name)
             results.append(await restart_all(c, load, max(durable_before, killed_at - write_lag_s_max)))

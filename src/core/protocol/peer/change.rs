@@ -172,3 +172,17 @@ pub enum Change {
         epoch: Option<StreamEpoch>,
     },
 }
+
+impl Change {
+    /// Whether it only stores the reply of an operation on values: see [`ChangeLink::is_reply_only`].
+    #[inline]
+    pub fn is_reply_only(&self) -> bool {
+        matches!(self, Self::Values { link: Some(link), .. } if link.is_reply_only())
+    }
+
+    /// Whether it makes a new version of the values.
+    #[inline]
+    pub fn writes_values(&self) -> bool {
+        matches!(self, Self::Values { .. }) && !self.is_reply_only()
+    }
+}

@@ -208,6 +208,11 @@ impl ValuesSnapshot {
         self.values.iter().map(ValueSnapshot::size_bytes).chain(replies).chain(deltas).sum()
     }
 
+    /// Whether it writes no key.
+    pub fn changes_nothing(&self) -> bool {
+        self.values.is_empty() && self.deltas.is_empty()
+    }
+
     /// Subtracts `ms` from the TTLs of its keys, down to 0. If it is applied `ms` late, they then expire on time.
     pub fn age(&mut self, ms: u64) {
         let values = self.values.iter_mut().filter_map(|it| it.value.as_mut()?.ttl_ms.as_mut());
@@ -323,11 +328,28 @@ pub struct EpochChanges {
 pub struct ChangeLink {
     /// The index of the previous change; 0 = none.
     pub previous: u64,
-    /// The index of this change.
+    /// The index of this change, or the same as `previous`: see [`ChangeLink::is_reply_only`].
     pub index: u64,
     /// The [`VersionVector::merge_id`] of the table that the owner applied the change to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub merge_id: Option<NonZeroU64>,
+}
+
+/// The first protocol version whose nodes keep the reply of a change that [has only that](ChangeLink::is_reply_only).
+/// Earlier ones take it for a change that they have applied already.
+pub const PROTOCOL_OF_LONE_REPLIES: u16 = 9;
+
+impl ChangeLink {
+    /// The link of a change in the same place that has only a reply.
+    #[must_use]
+    pub fn to_reply_only(self) -> Self {
+        Self { index: self.previous, ..self }
+    }
+
+    /// Whether the change only stores a reply for retries. It leaves the table at its version, so no disk needs it.
+    pub fn is_reply_only(self) -> bool {
+        self.index == self.previous
+    }
 }
 
 /// The version of a value table.

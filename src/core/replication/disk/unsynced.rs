@@ -1,14 +1,13 @@
-//! Acknowledgements that wait for this node's disk, if it is set to. Until a change is on the disk, the node
-//! doesn't count as a replica of it: as a follower it doesn't acknowledge the change, and as the owner it doesn't count
-//! itself. Other nodes needn't know this, so the setting may differ between nodes.
+//! The slots that wait for this node's disk. Until a change that must be on the disk is there, the node doesn't count as
+//! a replica of it: as a follower it doesn't acknowledge the change, and as the owner it doesn't count itself.
 //!
 //! The application writes in batches. When a batch is taken, this module records its last change for each slot. When
 //! the batch is synced, the node acknowledges the changes up to there to their owners.
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
-use crate::mutant::{Rule, is_disabled};
 use orbweb_primitives::frames::FollowAck;
 use orbweb_primitives::ids::{Epoch, Incarnation, Slot};
+use orbweb_primitives::slot_set::SlotSet;
 
 /// The changes of a slot that this node had applied when a batch was taken.
 #[derive(Clone, Copy, Debug)]
@@ -20,10 +19,24 @@ pub(crate) struct AppliedRange {
     pub(crate) index: u64,
 }
 
+/// A batch for which something has waited.
+#[derive(Debug)]
+pub struct SyncedBatch {
+    pub(super) number: u64,
+    /// The slots for which a sync was requested, in order. The batch has all their data.
+    slots: Vec<Slot>,
+}
+
+impl SyncedBatch {
+    pub(super) fn has_slot(&self, slot: Slot) -> bool {
+        self.slots.binary_search(&slot).is_ok()
+    }
+}
+
 /// A batch that isn't known to be synced.
 #[derive(Debug)]
 pub(crate) struct InFlightBatch {
-    number: u64,
+    pub(crate) batch: SyncedBatch,
     pub(crate) ranges: Vec<AppliedRange>,
     /// Snapshots to acknowledge, with their owners.
     pub(crate) snapshots: BTreeMap<Slot, (Incarnation, FollowAck)>,
@@ -32,9 +45,10 @@ pub(crate) struct InFlightBatch {
 /// The acknowledgements that wait for a sync, and the state of the disk writes.
 #[derive(Debug, Default)]
 pub(crate) struct UnsyncedAcks {
-    enabled: bool,
     /// Slots with something to acknowledge once it is on the disk.
-    slots: BTreeSet<Slot>,
+    slots: SlotSet,
+    /// Whether this node will count as a replica of one of them once it is synced.
+    has_replica: bool,
     /// Snapshots to acknowledge, with their owners.
     snapshots: BTreeMap<Slot, (Incarnation, FollowAck)>,
     in_flight: VecDeque<InFlightBatch>,
@@ -51,16 +65,26 @@ pub(crate) struct UnsyncedAcks {
 }
 
 impl UnsyncedAcks {
-    /// Whether acknowledgements wait for the disk.
-    pub(crate) fn is_enabled(&self) -> bool {
-        self.enabled
+    /// Records that this node counts as a replica of a slot only once the disk has all of its data.
+    #[inline]
+    pub(crate) fn request_sync(&mut self, slot: Slot) {
+        self.slots.insert(slot);
+        self.has_replica = true;
     }
 
-    /// Records that a slot may have data that isn't on the disk.
-    pub(crate) fn add(&mut self, slot: Slot) {
-        if self.enabled {
-            self.slots.insert(slot);
-        }
+    /// Records that only a message waits until the disk has all data of a slot.
+    #[inline]
+    pub(super) fn request_sync_for_message(&mut self, slot: Slot) {
+        self.slots.insert(slot);
+    }
+
+    /// Whether the next batch may make this node count as a replica.
+    pub(crate) fn has_replica(&self) -> bool {
+        self.has_replica
+    }
+
+    pub(super) fn last_taken(&self) -> u64 {
+        self.last_taken
     }
 
     /// Records that an owned slot got data that isn't in its replication log. The batches in flight may not include
@@ -69,7 +93,7 @@ impl UnsyncedAcks {
         for batch in &mut self.in_flight {
             batch.ranges.retain(|applied| applied.slot != slot);
         }
-        self.add(slot);
+        self.request_sync(slot);
     }
 
     /// Whether this snapshot will be acknowledged once it is on the disk.
@@ -96,20 +120,20 @@ impl UnsyncedAcks {
         (self.last_taken, self.flush_requested) = (self.last_taken + 1, false);
         let number = self.last_taken;
 
-        let slots: Vec<Slot> = self.slots.extract_if(.., |slot| !is_unwritten(slot)).collect();
+        let slots: Vec<Slot> = self.slots.iter().filter(|slot| !is_unwritten(slot)).collect();
+        for slot in &slots {
+            self.slots.remove(*slot);
+        }
+        self.has_replica &= !self.slots.is_empty();
         let snapshots = self.snapshots.extract_if(.., |slot, _| !is_unwritten(slot)).collect();
 
         let has_waiters = !slots.is_empty() || self.is_disk_failing();
         if has_waiters {
-            let applied = slots.into_iter().filter_map(applied).collect();
-            self.in_flight.push_back(InFlightBatch { number, ranges: applied, snapshots });
+            let ranges = slots.iter().copied().filter_map(applied).collect();
+            let batch = SyncedBatch { number, slots };
+            self.in_flight.push_back(InFlightBatch { batch, ranges, snapshots });
         }
         (number, has_waiters)
-    }
-
-    /// Makes this node count as a replica only for what is on its disk.
-    pub(crate) fn enable(&mut self) {
-        self.enabled = !is_disabled(Rule::PersistFirst);
     }
 
     /// Whether the disk must be written at once, because something waits for it. Returns true once per batch.
@@ -120,36 +144,33 @@ impl UnsyncedAcks {
 
     /// Holds back the acknowledgements of snapshots until they are on the disk.
     pub(crate) fn hold_snapshots(&mut self, owner: Incarnation, snapshots: Vec<FollowAck>) {
-        debug_assert!(self.enabled, "no sync will release them");
-        self.slots.extend(snapshots.iter().map(|snapshot| snapshot.slot));
-        self.snapshots
-            .extend(snapshots.into_iter().map(|snapshot| (snapshot.slot, (owner, snapshot))));
+        for snapshot in snapshots {
+            self.request_sync(snapshot.slot);
+            self.snapshots.insert(snapshot.slot, (owner, snapshot));
+        }
     }
 
     /// Records that the batch with this number and all earlier ones are synced. Returns these batches.
     pub(crate) fn record_synced(&mut self, number: u64) -> Vec<InFlightBatch> {
         (self.last_synced, self.is_stalled) = (self.last_synced.max(number), false);
-        let synced = self.in_flight.iter().take_while(|batch| batch.number <= number).count();
+        let synced = self.in_flight.iter().take_while(|it| it.batch.number <= number).count();
         self.in_flight.drain(..synced).collect()
     }
 
     /// Records that a disk write takes too long. It may still succeed.
     pub(crate) fn record_stall(&mut self) {
-        self.is_stalled = self.enabled;
+        self.is_stalled = true;
     }
 
     /// Records that a batch couldn't be written.
     pub(crate) fn record_write_failure(&mut self, number: u64) {
-        if !self.enabled {
-            return;
-        }
         (self.last_failed, self.is_stalled) = (number, false);
-        if let Some(InFlightBatch { ranges: applied, snapshots, .. }) =
-            self.in_flight.pop_back_if(|batch| batch.number == number)
+        if let Some(InFlightBatch { batch, snapshots, .. }) =
+            self.in_flight.pop_back_if(|it| it.batch.number == number)
         {
-            self.slots.extend(
-                applied.iter().map(|applied| applied.slot).chain(snapshots.keys().copied()),
-            );
+            for slot in batch.slots {
+                self.request_sync(slot);
+            }
             for (slot, snapshot) in snapshots {
                 self.snapshots.entry(slot).or_insert(snapshot);
             }

@@ -61,7 +61,7 @@ impl<A: Replicated> Log<A> {
     /// How many nodes store a change, including this one.
     pub(crate) fn replica_count(&self, index: u64) -> u8 {
         let replicas = self.followers.values().filter(|follower| follower.has_change(index));
-        u8::from(self.durable >= Some(index)) + replicas.count().min(254) as u8
+        u8::from(self.is_durable(index)) + replicas.count().min(254) as u8
     }
 
     /// How many nodes store the committed changes, including this one. If the number differs between changes, this is
@@ -72,7 +72,7 @@ impl<A: Replicated> Log<A> {
             boundaries.chain([0, self.committed]).filter(|index| *index <= self.committed);
         let counts =
             indexes.map(|index| self.followers.values().filter(|it| it.has_change(index)).count());
-        usize::from(self.durable >= Some(self.committed)) + counts.min().unwrap_or(0)
+        usize::from(self.is_durable(self.committed)) + counts.min().unwrap_or(0)
     }
 
     /// The followers that are full replicas, and have all committed changes.

@@ -309,12 +309,6 @@ impl<A: Replicated> Log<A> {
         is_current
     }
 
-    /// Records that data was added outside the log. Neither the disk nor any follower is known to have it.
-    pub(crate) fn invalidate_snapshots(&mut self) {
-        self.durable = self.durable.filter(|stored| *stored == u64::MAX);
-        self.renew_snapshot_ids();
-    }
-
     /// Whether any follower has a snapshot, or was asked to pull one.
     pub(crate) fn has_requested_snapshots(&self) -> bool {
         self.followers.values().any(|it| match it.sync {

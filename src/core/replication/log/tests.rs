@@ -11,7 +11,7 @@ const SUBSTITUTE: Incarnation = Incarnation(3);
 
 /// A log with `changes` committed changes. One full replica has acknowledged the first `acked`.
 fn log(changes: u64, acked: u64) -> Log {
-    let mut log = Log::new(true, false);
+    let mut log = Log::new(true);
     log.add_follower(SLOW, Millis(0));
     for _ in 0..changes {
         push(&mut log, 1);
@@ -54,13 +54,13 @@ fn a_follower_has_not_delivered_changes_that_compaction_skipped() {
 
 #[test]
 fn data_added_outside_the_log_requires_a_new_snapshot() {
-    let mut log = Log::new(true, false);
+    let mut log = Log::new(true);
     log.add_follower(SLOW, Millis(0));
     assert!(
         log.followers.get(&SLOW).is_some_and(FollowerProgress::is_full_replica),
         "it has followed since the first change"
     );
-    log.invalidate_snapshots();
+    log.renew_snapshot_ids();
     log.add_follower(SUBSTITUTE, Millis(0));
     assert!(log.followers.values().all(|follower| !follower.is_full_replica()));
     assert_eq!(log.committable(2), 0);
@@ -68,7 +68,7 @@ fn data_added_outside_the_log_requires_a_new_snapshot() {
 
 #[test]
 fn uncommitted_bytes_are_limited_and_commits_free_capacity() {
-    let mut log = Log::new(true, false);
+    let mut log = Log::new(true);
     let mut pushed = 0;
     while log.has_capacity() {
         pushed += 1;
@@ -120,7 +120,7 @@ fn a_returning_follower_gets_a_new_snapshot_id() {
         log.followers.remove(&SLOW);
         log.add_follower(SLOW, Millis(0));
         ids.push(snapshot_id(&log));
-        log.invalidate_snapshots();
+        log.renew_snapshot_ids();
         ids.push(snapshot_id(&log));
     }
     assert!(ids.is_sorted_by(|previous, next| previous < next), "{ids:?}");

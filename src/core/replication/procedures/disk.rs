@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::each_promise;
-use crate::application::Application;
-use crate::disk::{Disk, DiskBatch, InFlightBatch};
+use crate::application::{Application, NodeEvent};
+use crate::disk::{Disk, DiskBatch, InFlightBatch, SyncPolicy};
 use crate::message::Message;
 use crate::mutant::{Rule, is_disabled};
 use crate::node::{Context, Node};
@@ -24,10 +24,15 @@ impl<A: Application> Replication<A> {
     /// Records that the application takes a batch, which has all that it has applied so far, except in the slots that
     /// are `unwritten`.
     pub fn start_batch(&self, is_unwritten: impl Fn(&Slot) -> bool, disk: &mut Disk) -> DiskBatch {
+        let has_replica = disk.acks.has_replica();
         let (number, has_acks) =
             disk.acks.start_batch(is_unwritten, |slot| self.slots[slot].applied_range());
         let has_votes = disk.votes.start_batch(number);
-        DiskBatch { number, has_votes, has_waiters: has_acks || disk.votes.has_waiters() }
+        let has_waiters = has_acks || disk.votes.has_waiters();
+
+        let is_relied_on =
+            has_replica || has_votes || disk.policy() != SyncPolicy::BeforeAcknowledgement;
+        DiskBatch { number, has_votes, has_waiters, is_relied_on }
     }
 
     /// Records that the batch with this number and all earlier ones are synced.
@@ -35,7 +40,10 @@ impl<A: Application> Replication<A> {
         cx.node.disk.votes.record_synced::<A>(number, cx.out);
 
         let mut acks: BTreeMap<Incarnation, Vec<FollowAck>> = BTreeMap::new();
-        for InFlightBatch { ranges, snapshots, .. } in cx.node.disk.acks.record_synced(number) {
+        for InFlightBatch { batch, ranges, snapshots } in cx.node.disk.acks.record_synced(number) {
+            A::on_node(NodeEvent::Synced(&batch), cx);
+            self.release_orphan_acks(&batch, cx);
+
             for applied in ranges {
                 self.slots[applied.slot].record_synced(applied, cx);
             }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::application::{Application, OwnerEvent};
+use crate::disk::DiskRule;
 use crate::message::{Message, SLOTS_PER_MESSAGE};
 use crate::node::Context;
 use crate::replicated::Replicated;
@@ -30,7 +31,7 @@ impl<A: Application> Replication<A> {
         // An owner that serves with fewer replicas must report that itself. And one that waits for its disk isn't the
         // other replica yet when the follower gets the change.
         let cluster = &cx.node.cluster;
-        let one_follower_commits = !cx.node.disk.syncs_changes()
+        let one_follower_commits = !cx.node.disk.delays_commit(DiskRule::AnyDisk)
             && cluster.required_replicas() == EARLY_DELIVERY_REPLICAS.into()
             && cluster.replication_factor() == EARLY_DELIVERY_REPLICAS.into();
 

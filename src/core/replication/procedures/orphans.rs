@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use crate::application::{Application, ReplicaEvent};
+use crate::disk::SyncedBatch;
 use crate::message::{Message, SLOTS_PER_MESSAGE};
 use crate::mutant::{Rule, is_disabled};
 use crate::node::{Context, Node, OrphanReportTimer};
@@ -149,28 +150,62 @@ impl<A: Application> Replication<A> {
                     unmerged.push(orphan)
                 }
                 OrphanStatus::Unmerged | OrphanStatus::Merged => {}
-                OrphanStatus::Replicated => {
-                    // A node that has missed a replica set may not know that claimants rely on it, and drop its replica.
-                    let is_full_replica =
-                        self.slots[slot].log().is_some_and(|log| log.is_full_replica(from));
-                    if is_full_replica
-                        || is_disabled(Rule::RegisterBeforeRelease)
-                        || self.ensure_set_is_known(slot, from, cx.node)
-                    {
-                        replicated.push(AckedOrphan { slot, digest, is_full_replica });
-                    }
+                // The orphan's disk may be the only one that has an acknowledged change.
+                OrphanStatus::Replicated if !is_disabled(Rule::SyncBeforeRelease) => {
+                    let disk = &mut cx.node.disk;
+                    let unheld = self.unsynced_orphans.hold(slot, (from, orphan), disk);
+                    replicated.extend(unheld.map(|(_, orphan)| orphan));
                 }
+                OrphanStatus::Replicated => replicated.push(orphan),
+            }
+        }
+
+        self.acknowledge_orphans(from, &replicated, cx);
+        if !unmerged.is_empty() {
+            let wanted = Vec::from_iter(unmerged.iter().map(|it| it.slot));
+            self.pulls.start_background(from, wanted.into_iter(), unmerged, &self.slots, cx);
+        }
+    }
+
+    /// Sends the acknowledgements that have waited for a batch.
+    pub(super) fn release_orphan_acks(&mut self, batch: &SyncedBatch, cx: &mut Context<'_, A>) {
+        let mut released: BTreeMap<Incarnation, Vec<SlotDigest>> = BTreeMap::new();
+        for (from, orphan) in self.unsynced_orphans.release(batch) {
+            if self.slots.owns(orphan.slot) {
+                released.entry(from).or_default().push(orphan);
+            }
+        }
+
+        for (from, orphans) in released {
+            for chunk in orphans.chunks(SLOTS_PER_MESSAGE) {
+                self.acknowledge_orphans(from, chunk, cx);
+            }
+        }
+    }
+
+    /// Tells a node that the replicas of these slots have the data of its orphans.
+    fn acknowledge_orphans(
+        &mut self,
+        to: Incarnation,
+        orphans: &[SlotDigest],
+        cx: &mut Context<'_, A>,
+    ) {
+        let mut acks = Vec::new();
+        for &SlotDigest { slot, digest } in orphans {
+            // A node that has missed a replica set may not know that claimants rely on it, and drop its replica.
+            let is_full_replica = self.slots[slot].log().is_some_and(|log| log.is_full_replica(to));
+            if is_full_replica
+                || is_disabled(Rule::RegisterBeforeRelease)
+                || self.ensure_set_is_known(slot, to, cx.node)
+            {
+                acks.push(AckedOrphan { slot, digest, is_full_replica });
             }
         }
 
         // A node that doesn't know this owner yet gets an announcement first, so that it accepts the acknowledgement.
-        if !replicated.is_empty() {
-            self.announce(Lane::Control, &[from], replicated.iter().map(|it| it.slot), cx);
-            cx.send(from, Lane::Control, Message::OrphanAck(replicated));
-        }
-        if !unmerged.is_empty() {
-            let wanted = Vec::from_iter(unmerged.iter().map(|it| it.slot));
-            self.pulls.start_background(from, wanted.into_iter(), unmerged, &self.slots, cx);
+        if !acks.is_empty() {
+            self.announce(Lane::Control, &[to], acks.iter().map(|it| it.slot), cx);
+            cx.send(to, Lane::Control, Message::OrphanAck(acks));
         }
     }
 }

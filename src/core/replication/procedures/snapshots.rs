@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::application::{Application, ReplicaEvent};
+use crate::disk::DiskRule;
 use crate::log::Log;
 use crate::message::{Message, SLOTS_PER_MESSAGE};
 use crate::mutant::{Rule, is_disabled};
@@ -209,7 +210,7 @@ fn acknowledge<A: Replicated>(
     snapshots: Vec<FollowAck>,
     cx: &mut Context<'_, A>,
 ) {
-    if cx.node.disk.syncs_changes() {
+    if cx.node.disk.delays_commit(DiskRule::EveryDisk) {
         cx.node.disk.acks.hold_snapshots(owner, snapshots);
     } else if !snapshots.is_empty() {
         cx.send(owner, Lane::Control, Message::Followed(snapshots));

@@ -1,8 +1,8 @@
 //! The follower's steps: it stores the owner's changes as they arrive, and acknowledges them. The data from before
 //! these changes arrives as a snapshot (`procedures/snapshots.rs`).
 use crate::application::{Application, ReplicaEvent};
-use crate::disk::AppliedRange;
-use crate::node::{Context, Node};
+use crate::disk::{AppliedRange, DiskRule};
+use crate::node::Context;
 use crate::slot::{FollowedSlot, SlotState};
 use orbweb_primitives::frames::{SlotTail, TailAck};
 
@@ -15,6 +15,7 @@ impl<A: Application> SlotState<A> {
         cx: &mut Context<'_, A>,
     ) {
         let SlotTail { from, after, changes, committed, commit_on_receipt, .. } = tail;
+        let slot = self.id;
         let owner = self.promised().owner;
         if !changes.is_empty() {
             self.record_source(owner, self.has_data(), cx.now, cx.node);
@@ -32,10 +33,17 @@ impl<A: Application> SlotState<A> {
 
         // An acknowledgement covers all earlier changes, so none is stored after a gap.
         let follower = self.follow(from);
+        let acknowledged = follower.last_stored();
         let has_gap = after > follower.last();
         if !has_gap {
             let new = changes.get((follower.last() - after) as usize..).unwrap_or_default();
             let first = follower.append(new.len());
+            for (index, change) in (first..).zip(new) {
+                if cx.node.disk.delays_commit(A::disk_rule(change)) {
+                    follower.stored.wait_for(index);
+                    cx.node.disk.acks.request_sync(slot);
+                }
+            }
             A::on_replica(self, ReplicaEvent::Stored { first, changes: new }, cx);
         }
 
@@ -43,9 +51,11 @@ impl<A: Application> SlotState<A> {
         A::on_replica(self, ReplicaEvent::Committed, cx);
 
         // After a stall, the tail may be from an owner that has died since, and this node may be missing from the claim.
-        let waits_for_disk = cx.node.disk.syncs_changes();
-        let is_committed =
-            commit_on_receipt && !waits_for_disk && !cx.node.recently_stalled(cx.now);
+        let is_waiting = self.follow(from).stored.is_waiting();
+        let is_committed = commit_on_receipt
+            && !is_waiting
+            && !cx.node.disk.delays_commit(DiskRule::AnyDisk)
+            && !cx.node.recently_stalled(cx.now);
         if self.data().is_some() {
             let mut slot = self.followed().expect("it follows since this tail");
             let has_new = slot.follower.last() > slot.follower.committed();
@@ -53,24 +63,11 @@ impl<A: Application> SlotState<A> {
             self.follow(from).record_delivery(is_delivered);
         }
 
-        self.acknowledge(has_gap, !changes.is_empty(), cx.node);
-    }
-
-    /// Acknowledges a tail. One that only carries the commit index needs that only if changes are missing.
-    fn acknowledge(&self, has_gap: bool, has_changes: bool, node: &mut Node<A>) {
-        let follower = self.follower().expect("it follows since this tail");
-        let waits_for_disk = node.disk.syncs_changes();
-        if has_changes {
-            node.disk.record_write(self.id);
-        }
-
-        // Changes that wait for the disk are acknowledged when it has them. A power loss would take them otherwise.
-        if has_gap || has_changes && !waits_for_disk {
-            let index = if waits_for_disk { follower.from() } else { follower.last() };
-            let delivered_after = follower.delivered_after();
-            let ack =
-                TailAck { index, has_gap, delivered_after, ..self.empty_ack(follower.from()) };
-            node.replies.ack(self.promised().owner, ack);
+        // A tail that only carries the commit index needs no acknowledgement, unless changes are missing. Changes that wait
+        // for the disk get theirs after the sync.
+        let ack = TailAck { has_gap, ..self.ack() };
+        if has_gap || !changes.is_empty() && (!is_waiting || ack.index > acknowledged) {
+            cx.node.replies.ack(owner, ack);
         }
     }
 
@@ -82,12 +79,15 @@ impl<A: Application> SlotState<A> {
             return;
         }
 
-        if self.follower().is_some() {
-            let ack = TailAck { index, delivered_after: index, ..self.empty_ack(from) };
-            cx.node.replies.ack(epoch.owner, ack);
+        if self.follower().is_some_and(|it| it.from() == from && it.stored.is_waiting()) {
+            self.follow(from).stored.record_synced(index);
+            cx.node.replies.ack(epoch.owner, self.ack());
         } else if let Some(mut owned) = self.owned() {
-            owned.owner.log_mut().expect("the range is of its log").record_durable(index);
-            owned.try_commit(cx);
+            let log = owned.owner.log_mut().expect("the range is of its log");
+            if log.stored.is_waiting() {
+                log.stored.record_synced(index);
+                owned.try_commit(cx);
+            }
         }
     }
 }

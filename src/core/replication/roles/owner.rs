@@ -44,8 +44,8 @@ impl<A: Application> OwnedSlot<'_, A> {
     /// Handles data that was added outside the log. No follower has it, so all of them need new snapshots.
     pub(crate) fn handle_merged_data(&mut self, cx: &mut Context<'_, A>) {
         if let Some(log) = self.owner.log_mut() {
-            log.invalidate_snapshots();
-            cx.node.disk.acks.invalidate_in_flight(self.id);
+            log.renew_snapshot_ids();
+            self.wait_for_disk(cx);
         } else if self.replica.has_data() {
             self.open_log(false, cx);
         }

@@ -5,6 +5,7 @@
 //! one. Otherwise the owner would count a replica that lacks committed changes.
 use super::replica::Replica;
 use super::{Role, SlotState};
+use crate::disk::StoredIndex;
 use crate::mutant::{Rule, is_disabled};
 use crate::node::Node;
 use crate::replicated::Replicated;
@@ -18,6 +19,8 @@ pub struct FollowerState {
     from: u64,
     last: u64,
     committed: u64,
+    /// Up to where it may acknowledge them.
+    pub(crate) stored: StoredIndex,
     /// The changes after this index, up to `last`, were delivered here before the owner got the acknowledgement.
     delivered_after: u64,
     /// Whether this node has dropped data since it last started to pull a snapshot.
@@ -61,8 +64,9 @@ impl FollowerState {
         self.committed
     }
 
-    pub(crate) fn delivered_after(&self) -> u64 {
-        self.delivered_after
+    /// The index of the last change that this node may acknowledge.
+    pub(crate) fn last_stored(&self) -> u64 {
+        self.stored.get(self.last).unwrap_or(self.from)
     }
 
     /// Whether this node has started to pull a snapshot, and hasn't acknowledged one since.
@@ -81,6 +85,7 @@ impl FollowerState {
         self.last = from;
         self.delivered_after = from;
         self.committed = 0;
+        self.stored = StoredIndex::default();
     }
 
     /// Records that the next changes are stored. Returns the index of the first.
@@ -138,8 +143,16 @@ impl<A: Replicated> SlotState<A> {
         node.replies.ack(self.promised.owner, self.empty_ack(follower.from));
     }
 
+    /// The acknowledgement of all changes that this follower counts as stored.
+    pub(crate) fn ack(&self) -> TailAck {
+        let follower = self.follower().expect("only a follower acknowledges changes");
+        let index = follower.last_stored();
+        let delivered_after = follower.delivered_after.min(index);
+        TailAck { index, delivered_after, ..self.empty_ack(follower.from) }
+    }
+
     /// An acknowledgement of no change after `from`. It revokes the last snapshot if the replica isn't complete.
-    pub(crate) fn empty_ack(&self, from: u64) -> TailAck {
+    fn empty_ack(&self, from: u64) -> TailAck {
         let follower = self.follower().expect("only a follower acknowledges changes");
         TailAck {
             slot: self.id,

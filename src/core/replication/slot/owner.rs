@@ -1,6 +1,7 @@
 //! The owner's state for a slot. All of it is part of the role, so it is dropped as soon as the owner steps down.
 use super::replica::Replica;
 use super::replica_set::ReplicaSetState;
+use crate::disk::DiskRule;
 use crate::lease::Lease;
 use crate::log::{Entry, Log};
 use crate::mutant::{Rule, is_disabled};
@@ -144,7 +145,12 @@ impl<'a, A: Replicated> OwnedSlot<'a, A> {
         cx.node.pending.unacked.insert(self.id);
 
         self.ensure_log(cx);
-        self.owner.log_mut().expect("it was just opened").push(change, &mut cx.node.entry_queues)
+        let log = self.owner.log_mut().expect("it was just opened");
+        if cx.node.disk.delays_commit(A::disk_rule(&change)) {
+            log.stored.wait_for(log.last() + 1);
+            cx.node.disk.acks.request_sync(self.id);
+        }
+        log.push(change, &mut cx.node.entry_queues)
     }
 
     /// Opens the log, if the slot never had data.
@@ -159,9 +165,19 @@ impl<'a, A: Replicated> OwnedSlot<'a, A> {
         debug_assert!(self.replica.data().is_some(), "logs are only looked up in slots with data");
         debug_assert!(self.owner.log.is_none(), "{:?} has a log", self.id);
 
-        self.owner.log = Some(Box::new(Log::new(started_empty, cx.node.disk.syncs_changes())));
-        cx.node.disk.record_write(self.id);
+        self.owner.log = Some(Box::new(Log::new(started_empty)));
+        self.wait_for_disk(cx);
         self.assign_followers(cx.now, cx.node);
+    }
+
+    /// Records that the disk may lack data that isn't in the log. If all commits wait for the disk, this node is no replica
+    /// until the next sync. Otherwise that data reaches the disk together with the next change that waits.
+    pub(crate) fn wait_for_disk(&mut self, cx: &mut Context<'_, A>) {
+        if cx.node.disk.delays_commit(DiskRule::AnyDisk) {
+            let log = self.owner.log_mut().expect("the slot has data");
+            log.stored.wait_for_all(log.last());
+            cx.node.disk.acks.invalidate_in_flight(self.id);
+        }
     }
 
     /// Assigns the followers: the next nodes on the ring, and joining nodes that will be.

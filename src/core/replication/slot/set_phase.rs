@@ -104,13 +104,9 @@ impl<A: Replicated> OwnerState<A> {
         self.set.is_confirmed() || is_disabled(Rule::ConfirmNewSet)
     }
 
-    /// Makes the next write wait for another empty change, as if the set were new. Does nothing while a change is
-    /// uncommitted that serves the same purpose.
+    /// Makes the results of writes wait for another empty change, as if the set were new.
     pub fn require_confirmation(&mut self) {
-        let is_idle = self.log().is_none_or(|log| log.first_registered_change(0).is_none());
-        if is_idle {
-            self.set.reset_confirmation();
-        }
+        self.set.reset_confirmation();
     }
 
     /// Records that the loss of the next change is tracked. It isn't part of the registered data, but each replica of a

@@ -8,6 +8,7 @@ use orbweb_protocol::membership::Votes;
 use orbweb_protocol::slot_set::SlotSet;
 use orbweb_protocol::time::Millis;
 use orbweb_replication::Replication;
+pub use orbweb_replication::SyncPolicy;
 
 /// A handle to the journal and the slots, for the code that reads and writes the disk.
 pub struct DiskState<'a> {
@@ -17,10 +18,9 @@ pub struct DiskState<'a> {
 }
 
 impl DiskState<'_> {
-    /// Makes this node count as a replica only for what is on its disk. Call this before the first cluster state is
-    /// set.
-    pub fn require_sync(&mut self) {
-        self.node.disk.require_synced_changes();
+    /// Sets what waits for the disk. Call this before the first cluster state is set.
+    pub fn set_sync_policy(&mut self, policy: SyncPolicy) {
+        self.node.disk.set_policy(policy);
     }
 
     /// Makes this node send a promise or register a replica set only once its disk has it. Call this before the first
@@ -70,8 +70,9 @@ impl DiskState<'_> {
 
         let is_last = *self.is_closed && !batch.has_more;
         if started.has_votes || is_last {
+            batch.is_relied_on = true;
             batch.votes =
-                Some(self.replication.votes(is_last || node.disk.syncs_changes(), now, node));
+                Some(self.replication.votes(is_last || node.disk.is_always_complete(), now, node));
         }
         batch
     }
@@ -107,6 +108,11 @@ impl Ownership {
     #[inline]
     pub fn needs_disk_write(&mut self) -> bool {
         self.node.disk.needs_write()
+    }
+
+    /// Whether the result of an operation waits for the disk.
+    pub fn has_unsynced_results(&self) -> bool {
+        !self.node.app.unsynced_results.is_empty()
     }
 
     /// Whether [`DiskState::close`] was called.

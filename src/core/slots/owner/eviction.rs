@@ -13,6 +13,7 @@ use orbweb_protocol::headroom::Headroom;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::ValueKey;
+use orbweb_replication::DiskRule;
 
 /// The number of cached keys in a sample.
 const SAMPLE_KEYS: usize = 512;
@@ -75,7 +76,7 @@ impl Ownership {
         }
         let is_affected = |slot, cx: &SlotContext<'_>| {
             let replicas = || cx.node.replication_targets(slot);
-            needs_memory(cx.node.app.memory.least_headroom(replicas))
+            needs_memory(cx.node.app.memory.least_headroom(replicas, DiskRule::EveryDisk))
         };
         let bytes = memory.usage.values_max_bytes / BATCH_DIVISOR;
         self.eviction.evict(

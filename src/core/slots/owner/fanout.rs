@@ -7,6 +7,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::Ownership;
 use crate::mutant::{Rule, is_disabled};
+use crate::slot::headroom::NewData;
 use crate::slot::output::Output;
 use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::codes::ErrorCode;
@@ -110,7 +111,7 @@ impl Ownership {
         let operation = request.operation();
         let first = owned.open_data(cx.node).operation_of_key(channel, key, now);
         if first.is_none() {
-            if let Some(code) = owned.check_key_capacity(cx.node) {
+            if let Some(code) = owned.check_key_capacity(NewData::Key, cx.node) {
                 request.key = Some(KeyState::Refused(code));
                 return true;
             }

@@ -33,7 +33,7 @@ impl WaitingRequests {
 }
 
 impl Ownership {
-    /// Replies to an inquiry, unless all of its requests are parked or wait for a commit.
+    /// Replies to an inquiry, unless all of its requests are parked or wait for a commit or a sync.
     pub(crate) fn handle_inquiry(
         &self,
         requester: Incarnation,
@@ -42,6 +42,10 @@ impl Ownership {
     ) {
         let mut waiting = WaitingRequests::default();
         waiting.add(requester, self.node.app.parked.iter(inquiry.slot));
+        let unsynced = self.node.app.unsynced_results.of_slot(inquiry.slot);
+        let unsynced =
+            unsynced.map(|it| it.result.operation).filter(|it| it.requester == requester);
+        waiting.operations.extend(unsynced.map(|it| it.number));
         let log = self.replication.slots.get(inquiry.slot).and_then(SlotState::log);
         for waiters in log.into_iter().flat_map(Log::uncommitted).map(|it| &it.waiters) {
             let operations = waiters.operations.iter().filter(|it| it.requester == requester);

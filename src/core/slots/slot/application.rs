@@ -4,6 +4,7 @@ use super::node_state::{Shared, SlotContext, SlotState, unpark};
 use super::owned::OwnedSlot;
 use super::parked::OwnerRequest;
 use super::replica::AnySlot;
+use super::results::release_results;
 use super::step_down::redirect_waiters;
 use super::values::OwnedValues;
 use orbweb_protocol::ids::Slot;
@@ -71,7 +72,7 @@ impl Application for Shared {
     }
 
     #[inline(always)]
-    fn on_node(event: NodeEvent<Self>, cx: &mut SlotContext<'_>) {
+    fn on_node(event: NodeEvent<'_, Self>, cx: &mut SlotContext<'_>) {
         match event {
             NodeEvent::Claiming(slot) => cx.node.app.parked.mark_before_claim(slot),
             NodeEvent::Claim(event) => cx.out.claim_events.push(event),
@@ -87,6 +88,7 @@ impl Application for Shared {
                 }
             }
             NodeEvent::CaughtUp => cx.out.caught_up = true,
+            NodeEvent::Synced(batch) => release_results(batch, cx),
             NodeEvent::Flushing if cx.node.app.redirects.is_empty() => {}
             NodeEvent::Flushing => {
                 for (requester, frame) in std::mem::take(&mut cx.node.app.redirects) {

@@ -3,11 +3,11 @@ use super::node_state::{SlotContext, UncommittedChange};
 use super::owned::OwnedSlot;
 use super::replica::commit_change;
 use super::requests::delivery_frame;
+use super::results::OperationResult;
 use super::waiters::Waiters;
 use crate::data::slot_data::{Committed, CommittedPublication};
 use orbweb_protocol::codes::ErrorCode;
-use orbweb_protocol::message::OperationId;
-use orbweb_protocol::peer::{Change, Lane, Outcome, PeerFrame};
+use orbweb_protocol::peer::{Change, Lane, Outcome};
 use orbweb_protocol::user::Stamp;
 
 impl OwnedSlot<'_> {
@@ -33,8 +33,12 @@ impl OwnedSlot<'_> {
         }
     }
 
-    /// Tells this node's disk how far the values are committed.
-    pub(super) fn journal_commit(&self, cx: &mut SlotContext<'_>) {
+    /// Tells this node's disk how far the values are committed, if that has changed.
+    pub(super) fn journal_commit(&mut self, cx: &mut SlotContext<'_>) {
+        if !std::mem::take(&mut self.state.value_writes.has_new_commit) {
+            return;
+        }
+
         let log = self.owner.log().expect("the values were taken over");
         let last = Stamp { epoch: self.epoch, index: log.last() };
         cx.node.app.journal.append_commit(self.id, last, log.committed(), &mut cx.node.disk);
@@ -48,7 +52,8 @@ impl OwnedSlot<'_> {
         cx: &mut SlotContext<'_>,
     ) {
         let UncommittedChange { index, change, waiters } = waiting;
-        let Waiters { mut operations, responses, transient, expired_keys, .. } = waiters;
+        let Waiters { mut operations, responses, transient, expired_keys, follows_pause, .. } =
+            waiters;
         let committed = commit_change(self.replica, index, &change, cx.node);
         let outcome = match (&*change, committed) {
             (Change::Publish { channel, entry, .. }, committed) => {
@@ -78,23 +83,33 @@ impl OwnedSlot<'_> {
                 self.state.fan_out(self.id, channel.clone(), message, cx.out);
                 Outcome::Published { position: None, replicas }
             }
-            (Change::Values { change, .. }, _) => {
-                self.state.value_writes.committed_at = cx.now;
+            (Change::Values { change: values, .. }, _) => {
+                if change.writes_values() {
+                    self.state.value_writes.committed_at = cx.now;
+                    self.state.value_writes.has_new_commit = true;
+                }
+                if follows_pause {
+                    self.owner.require_confirmation();
+                }
                 for response in responses {
                     response.send(cx.out);
                 }
                 cx.out.expired_keys.extend(expired_keys);
-                let reply = change.replies.first().and_then(|first| first.reply.clone());
+                let reply = values.replies.first().and_then(|first| first.reply.clone());
                 reply.map_or(Outcome::Failed(ErrorCode::Internal), Outcome::Values)
             }
             _ => Outcome::Changed { replicas },
         };
-        let must_wait = matches!(outcome, Outcome::Values(_)) && !self.owner.is_confirmed();
-        for OperationId { requester, number } in operations {
-            let frame = PeerFrame::Result { slot: self.id, number, outcome: outcome.clone() };
-            match must_wait {
-                true => self.state.value_writes.held_results.push((requester, frame)),
-                false => cx.out.send(requester, Lane::Data, frame),
+
+        for operation in operations {
+            let result = OperationResult { slot: self.id, operation, outcome: outcome.clone() };
+            match &*change {
+                Change::Values { .. } if !self.owner.is_confirmed() => {
+                    self.state.value_writes.held_results.push(result);
+                }
+                // Their commit has waited for the disks.
+                Change::Values { .. } => result.send(cx.out),
+                _ => result.send_when_synced(cx),
             }
         }
     }

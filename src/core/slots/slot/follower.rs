@@ -1,14 +1,17 @@
 //! What a follower does with the changes that it has applied: it commits them, and may deliver them early.
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use super::followed::FollowedSlot;
 use super::node_state::SlotContext;
 use super::replica::commit_change;
 use super::requests::delivery_frame;
+use super::results::OperationResult;
 use crate::data::slot_data::{Committed, CommittedPublication};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Slot;
-use orbweb_protocol::peer::{Change, Lane, Outcome, PeerFrame};
+use orbweb_protocol::peer::{Change, Lane, Outcome};
 use orbweb_protocol::user::Stamp;
 use orbweb_replication::EARLY_DELIVERY_REPLICAS;
 
@@ -18,7 +21,7 @@ impl FollowedSlot<'_> {
         let committed = self.follower.committed();
         let mut commits_values = false;
         self.changes.commit(committed, |index, change| {
-            commits_values |= matches!(change, Change::Values { .. });
+            commits_values |= change.writes_values();
             commit_change(self.replica, index, change, cx.node)
         });
 
@@ -44,11 +47,12 @@ impl FollowedSlot<'_> {
             Change::Publish { channel, .. } => !awaits_position(slot, channel),
             _ => false,
         };
-        if !new.clone().all(is_deliverable) {
+        if !new.clone().all(is_deliverable) || cx.node.disk.is_failing() {
             return false;
         }
 
         let frames_before = cx.out.frames.len();
+        let mut results: SmallVec<[OperationResult; 1]> = SmallVec::new();
         for (index, change) in new {
             let (Change::Publish { channel, .. }, Committed::Publication(published)) =
                 (&**change, commit_change(self.replica, *index, change, cx.node))
@@ -62,14 +66,13 @@ impl FollowedSlot<'_> {
             cx.out.send(me, Lane::Data, delivery_frame(slot, channel, previous, publication));
             if operation.requester == me {
                 let outcome = Outcome::Published { position, replicas: EARLY_DELIVERY_REPLICAS };
-                cx.out.send(
-                    me,
-                    Lane::Data,
-                    PeerFrame::Result { slot, number: operation.number, outcome },
-                );
+                results.push(OperationResult { slot, operation, outcome });
             }
         }
 
+        for result in results {
+            result.send_when_synced(cx);
+        }
         self.changes.retain(|index| index <= committed);
         true
     }

@@ -6,7 +6,47 @@ use super::owned::OwnedSlot;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::headroom::Headroom;
+use orbweb_replication::{DiskRule, SyncPolicy};
 use orbweb_values::execution::Growth;
+
+/// What a request would add to a slot.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum NewData {
+    /// A publication to a channel with history.
+    Publication,
+    /// The idempotency key of a publication to a channel without history.
+    Key,
+    /// An empty stream, for a subscriber.
+    Stream,
+    /// A field of a user's record, other than a revocation.
+    Record,
+    Revocation,
+    Values(Growth),
+}
+
+impl NewData {
+    /// Large data is refused before small data. Members may move until no memory is left at all, so that workers can empty
+    /// the queue that has filled a node.
+    fn refused_at(self) -> Headroom {
+        match self {
+            Self::Values(Growth::Yes) => Headroom::ValuesFull,
+            Self::Publication | Self::Key => Headroom::Low,
+            Self::Stream | Self::Record | Self::Revocation | Self::Values(Growth::ByMove) => {
+                Headroom::Exhausted
+            }
+            Self::Values(Growth::None) => Headroom::DiskFailed,
+        }
+    }
+
+    /// Which disks the response waits for, if commits wait only for those of registered data.
+    fn awaited_disks(self) -> DiskRule {
+        match self {
+            Self::Key | Self::Stream => DiskRule::Volatile,
+            Self::Publication | Self::Record => DiskRule::AnyDisk,
+            Self::Revocation | Self::Values(_) => DiskRule::EveryDisk,
+        }
+    }
+}
 
 impl OwnedSlot<'_> {
     /// Returns the error for a message that would wait for an offline user. These are refused first, so that they leave
@@ -23,35 +63,23 @@ impl OwnedSlot<'_> {
         node.app.memory.refuse_if(is_refused)
     }
 
-    /// Returns the error for new data that must be kept, or `None` if there is capacity. Large data, such as a
-    /// publication, is refused before small data.
-    pub(crate) fn check_capacity(&self, is_large: bool, node: &mut NodeState) -> Option<ErrorCode> {
-        self.check_level(if is_large { Headroom::Low } else { Headroom::Exhausted }, node)
-    }
-
-    /// Like [`Self::check_capacity`], for a write of values. Members may move until no memory is left at all, so that
-    /// workers can empty the queue that has filled a node.
-    pub(crate) fn check_value_capacity(
-        &self,
-        growth: Growth,
-        node: &mut NodeState,
-    ) -> Option<ErrorCode> {
-        let refused_at = match growth {
-            Growth::None => Headroom::DiskFailed,
-            Growth::ByMove => Headroom::Exhausted,
-            Growth::Yes => Headroom::ValuesFull,
-        };
-        self.check_level(refused_at, node)
-    }
-
-    fn check_level(&self, refused_at: Headroom, node: &mut NodeState) -> Option<ErrorCode> {
+    /// Returns the error for new data that must be kept, or `None` if there is capacity. A failed disk refuses only the
+    /// requests that would wait for it.
+    pub(crate) fn check_capacity(&self, new: NewData, node: &mut NodeState) -> Option<ErrorCode> {
         if !self.owner.accepts_changes() {
             return Some(ErrorCode::TooManyRequests);
         }
-        if node.disk.is_failing() {
+
+        let disks = match node.disk.policy() {
+            SyncPolicy::BeforeAcknowledgement => new.awaited_disks(),
+            SyncPolicy::Periodic | SyncPolicy::BeforeCommit => DiskRule::EveryDisk,
+        };
+        if disks != DiskRule::Volatile && node.disk.is_failing() {
             return Some(ErrorCode::NoDisk);
         }
-        let headroom = node.app.memory.least_headroom(|| node.replication_targets(self.id));
-        node.app.memory.check_headroom(headroom, refused_at)
+
+        let replicas = || node.replication_targets(self.id);
+        let headroom = node.app.memory.least_headroom(replicas, disks);
+        node.app.memory.check_headroom(headroom, new.refused_at())
     }
 }

@@ -118,7 +118,7 @@ impl Journal {
             // Release 0.6 couldn't read this change after a rollback.
             self.mark_for_rewrite(slot);
         }
-        if self.enabled {
+        if self.enabled && !change.is_reply_only() {
             let entry = Entry::Change { epoch, index, committed, change: Some(change.clone()) };
             // One large change must not make the buffer overflow.
             self.add(slot, entry, change_bytes(change).min(BUFFER_BYTES_MAX / 4), disk);
@@ -137,7 +137,7 @@ impl Journal {
         committed: u64,
         disk: &mut Disk,
     ) {
-        if self.enabled && disk.syncs_changes() && !is_disabled(Rule::StoreCommits) {
+        if self.enabled && disk.is_always_complete() && !is_disabled(Rule::StoreCommits) {
             let Stamp { epoch, index } = last;
             self.add(slot, Entry::Change { epoch, index, committed, change: None }, 0, disk);
         }
@@ -242,13 +242,14 @@ impl Journal {
         self.running.take_if(|it| it.parts.is_empty());
         let unwritten = self.running.as_ref().filter(|it| !it.is_compaction).map(|it| it.slot);
         let is_unwritten = |slot: &Slot| unwritten == Some(*slot) || self.to_rewrite.contains(slot);
-        let started @ DiskBatch { number, has_waiters, .. } =
+        let started @ DiskBatch { number, has_waiters, is_relied_on, .. } =
             replication.start_batch(is_unwritten, disk);
         let batch = Batch {
             entries,
             votes: None,
             number,
             has_waiters,
+            is_relied_on,
             has_more: unwritten.is_some() || !self.to_rewrite.is_empty(),
             is_compacting: self.running.is_some() || !self.to_compact.is_empty(),
             large_slots: Vec::new(),
@@ -281,6 +282,9 @@ pub struct Batch {
     /// Whether something waits until this batch is synced. If so, the state machines must be notified: see
     /// `Event::JournalSynced`.
     pub has_waiters: bool,
+    /// Whether a later run must notice if the disk has lost this batch. Otherwise it has nothing but publications and
+    /// changes of users that anything waits for, and the next owner merges those from any disk.
+    pub is_relied_on: bool,
     /// Whether more writes are already pending.
     pub has_more: bool,
     /// Whether a large slot is being rewritten. The next batch should then be taken at once, too.

@@ -8,6 +8,7 @@ use orbweb_protocol::headroom::Headroom;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{ValueCounts, ValueSettings};
+use orbweb_replication::DiskRule;
 
 /// The default share of values, in quarters of the memory for data. The rest stays for streams and users.
 const VALUES_SHARE: u64 = 3;
@@ -169,11 +170,17 @@ impl SlotMemory {
         self.refuse_if(self.usage.headroom == Headroom::Exhausted).is_some()
     }
 
-    /// The least headroom of this node and the `replicas`.
-    pub(crate) fn least_headroom(&self, replicas: impl FnOnce() -> Vec<Incarnation>) -> Headroom {
+    /// The least headroom of this node and the `replicas`. Their failed disks count only if the data needs all `disks`.
+    pub(crate) fn least_headroom(
+        &self,
+        replicas: impl FnOnce() -> Vec<Incarnation>,
+        disks: DiskRule,
+    ) -> Headroom {
         let replicas = if self.peers.is_empty() { Vec::new() } else { replicas() };
         let others = replicas.into_iter().filter_map(|node| self.peers.get(&node).copied());
-        others.fold(self.usage.headroom, Headroom::max)
+        let relevant =
+            others.filter(|it| *it != Headroom::DiskFailed || disks == DiskRule::EveryDisk);
+        relevant.fold(self.usage.headroom, Headroom::max)
     }
 
     /// Returns the error for new data if the headroom has reached the level `refused_at`.

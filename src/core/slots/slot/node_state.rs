@@ -5,11 +5,13 @@ use super::memory::SlotMemory;
 use super::parked::{OwnerRequest, Parked};
 use super::pending::PendingWork;
 use super::refusals::RefusedOperations;
+use super::results::UnsyncedResult;
 use super::sessions::SessionSettings;
 use orbweb_protocol::backend::EventFilter;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::PeerFrame;
+use orbweb_replication::AfterSync;
 
 /// The state that all slots of a node share: that of the replication protocol, and [`Shared`] as its `app`.
 pub(crate) type NodeState = orbweb_replication::Node<Shared>;
@@ -30,6 +32,7 @@ pub(crate) struct Shared {
     pub(crate) webhook_filter: EventFilter,
     pub(crate) memory: SlotMemory,
     pub(crate) journal: Journal,
+    pub(crate) unsynced_results: AfterSync<UnsyncedResult>,
     /// Requests that wait until this node can serve their slot.
     pub(crate) parked: Parked,
     pub(crate) counters: SlotCounters,

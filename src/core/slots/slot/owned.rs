@@ -5,13 +5,14 @@ use std::ops::Deref;
 use super::decisions::Decisions;
 use super::exports::Exports;
 use super::node_state::{Log, NodeState, Owner, Shared, SlotContext, Slots};
+use super::results::OperationResult;
 use super::running_script::RunningScript;
 use super::sessions::OfflineTimers;
 use crate::data::slot_data::SlotData;
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
-use orbweb_protocol::peer::{ChangeRange, PeerFrame};
+use orbweb_protocol::peer::ChangeRange;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_replication::Replica;
@@ -63,8 +64,11 @@ pub(crate) struct RequesterDigests {
 pub(crate) struct ValueWrites {
     /// When this owner last committed one.
     pub(super) committed_at: Millis,
-    /// The results of the writes that were in flight when the replica set was chosen. They wait for its confirmation.
-    pub(super) held_results: Vec<(Incarnation, PeerFrame)>,
+    /// Whether the journal has yet to record that commit.
+    pub(super) has_new_commit: bool,
+    /// The results that wait for a confirmation of the replica set: those of the writes that were in flight when it was
+    /// chosen, or that followed a pause.
+    pub(super) held_results: Vec<OperationResult>,
     /// The index at which the latest change in parts ends, and when it was made.
     pub(crate) last_large_change: (u64, Millis),
 }

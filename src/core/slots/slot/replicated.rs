@@ -15,7 +15,7 @@ use orbweb_protocol::peer::{
 };
 use orbweb_protocol::time::Millis;
 use orbweb_replication::{
-    CommitRule, ForSlot, Measured, Message as ReplicationMessage, MessageOf, NextPart,
+    CommitRule, DiskRule, ForSlot, Measured, Message as ReplicationMessage, MessageOf, NextPart,
     RegisteredData, Replicated, SummaryScope,
 };
 
@@ -47,6 +47,20 @@ impl Replicated for Shared {
                 CommitRule::RegisteredSet
             }
             _ => CommitRule::AnyReplicas,
+        }
+    }
+
+    #[inline]
+    fn disk_rule(change: &Change) -> DiskRule {
+        match change {
+            // The disk gets only the whole change, after its last part.
+            Change::ValuesPart { .. } => DiskRule::Volatile,
+            _ if change.is_reply_only() => DiskRule::Volatile,
+            Change::TakeOverValues { .. } => DiskRule::EveryDisk,
+            _ => match Self::commit_rule(change) {
+                CommitRule::AnyReplicas => DiskRule::AnyDisk,
+                CommitRule::RegisteredSet => DiskRule::EveryDisk,
+            },
         }
     }
 

@@ -1,4 +1,5 @@
 //! The owner's operations on user records: changes, reads and deletions. `slot/presence.rs` tracks who is online.
+use super::headroom::NewData;
 use super::node_state::{NodeState, SlotContext};
 use super::outcomes::SequencedOperation;
 use super::owned::OwnedSlot;
@@ -46,7 +47,8 @@ impl OwnedSlot<'_> {
             && record.is_some_and(|record| record.last(&change.field()).is_some());
         let refusal = refusal.or_else(|| match deletes {
             true => (!self.owner.accepts_changes()).then_some(ErrorCode::TooManyRequests),
-            false => self.check_capacity(false, cx.node),
+            false if change.is_revocation() => self.check_capacity(NewData::Revocation, cx.node),
+            false => self.check_capacity(NewData::Record, cx.node),
         });
         if let Some(code) = refusal {
             return Some(Outcome::Failed(code));

@@ -1,6 +1,6 @@
 //! The owner's operations on values. It executes each request once, appends the result to the replication log together
 //! with the reply, and responds when that is committed. A request that changes nothing is logged, too: its reply may
-//! depend on uncommitted changes.
+//! depend on uncommitted changes, and a retry must get the same one. But no disk gets that entry.
 mod large_write;
 mod missing;
 mod reads;
@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use smallvec::{SmallVec, smallvec};
 
+use super::headroom::NewData;
 use super::node_state::SlotContext;
 use super::outcomes::{OperationStatus, SequencedOperation};
 use super::owned::OwnedSlot;
@@ -23,7 +24,9 @@ use large_write::write_sizes;
 use orbweb_primitives::lazy_box::HasEmpty;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
-use orbweb_protocol::peer::{Change, Outcome, ReplySnapshot, ValuesSnapshot};
+use orbweb_protocol::peer::{
+    Change, ChangeLink, Outcome, PROTOCOL_OF_LONE_REPLIES, ReplySnapshot, ValuesSnapshot,
+};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_protocol::value::{ValueKey, ValueRequest};
@@ -56,7 +59,6 @@ impl OwnedValues<'_, '_> {
             return self.is_refusing(cx);
         }
 
-        self.reconfirm_after_pause(cx);
         self.0.protocol().take_over(cx);
         self.0.protocol().request_set(cx) == SetPhase::Serving && self.0.protocol().confirm_set(cx)
     }
@@ -127,18 +129,33 @@ impl OwnedValues<'_, '_> {
         };
         self.check_capacity(&executed, cx)?;
 
-        let Executed { reply, mut change, expired, .. } = executed;
+        let Executed { reply, is_large_read, mut change, expired, .. } = executed;
         let has_workers = self.0.state.workers.is_some();
         let ready: SmallVec<[_; 1]> =
             ready_for_workers(&change).take_while(|_| has_workers).collect();
-        change.replies =
-            smallvec![ReplySnapshot { operation: id, reply: Some(reply), ttl_ms: REPLY_TTL_MS }];
-        let waiters = match parts {
-            Some(parts) => self.propose_in_parts(change, parts, lowest, cx),
-            None => self.propose(change, Vec::new(), lowest, cx),
-        };
-        waiters.expired_keys = expired;
-        waiters.operations.push(id);
+        let cached =
+            |reply| smallvec![ReplySnapshot { operation: id, reply, ttl_ms: REPLY_TTL_MS }];
+
+        // The reply travels with the write, unless that would put a read on the disks.
+        let allows_lone_reply = cx.node.cluster.protocol_version >= PROTOCOL_OF_LONE_REPLIES;
+        let mut reply = Some(reply);
+        if !change.changes_nothing() || !allows_lone_reply {
+            change.replies = cached(reply.take_if(|_| !(is_large_read && allows_lone_reply)));
+            let follows_pause = self.follows_pause(cx);
+            let waiters = match parts {
+                Some(parts) => self.propose_in_parts(change, parts, lowest, cx),
+                None => self.propose(change, Vec::new(), lowest, cx),
+            };
+            waiters.expired_keys = expired;
+            waiters.follows_pause = follows_pause;
+            if reply.is_none() {
+                waiters.operations.push(id);
+            }
+        }
+        if reply.is_some() {
+            self.propose_lone_reply(cached(reply), lowest, cx).operations.push(id);
+        }
+
         for awaited in &ready {
             self.wake_workers(awaited, cx);
         }
@@ -150,8 +167,12 @@ impl OwnedValues<'_, '_> {
         executed: &Executed,
         cx: &mut SlotContext<'_>,
     ) -> Result<(), ErrorCode> {
-        let Some(growth) = executed.growth else { return Ok(()) };
-        self.0.check_value_capacity(growth, cx.node).map_or(Ok(()), Err)
+        match executed.growth {
+            Some(growth) if !executed.change.changes_nothing() => {
+                self.0.check_capacity(NewData::Values(growth), cx.node).map_or(Ok(()), Err)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Starts to compute the slot's next change, from the values as they were at `time`.
@@ -183,5 +204,18 @@ impl OwnedValues<'_, '_> {
             self.0.propose(Change::Values { change: Arc::new(change), lowest_pending, link }, cx);
         waiters.expired_keys = expired;
         waiters
+    }
+
+    /// Proposes a change that only stores a reply. The replicas keep it in memory.
+    fn propose_lone_reply(
+        &mut self,
+        replies: SmallVec<[ReplySnapshot; 1]>,
+        lowest_pending: u64,
+        cx: &mut SlotContext<'_>,
+    ) -> &mut Waiters {
+        let Stamp { epoch, index } = self.0.next_stamp();
+        let change = Arc::new(ValuesSnapshot { replies, ..ValuesSnapshot::new(epoch) });
+        let link = self.table().next_link(index).map(ChangeLink::to_reply_only);
+        self.0.propose(Change::Values { change, lowest_pending, link }, cx)
     }
 }

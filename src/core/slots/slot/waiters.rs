@@ -36,6 +36,8 @@ pub(crate) struct Waiters {
     pub(crate) transient: Option<Arc<Message>>,
     /// The expired keys that the change removes, if the node is notified of them.
     pub(crate) expired_keys: Vec<ValueKey>,
+    /// Whether it is a write of values whose result needs another commit: see `OwnedValues::follows_pause`.
+    pub(crate) follows_pause: bool,
 }
 
 /// A response to a requester's query.

@@ -112,6 +112,10 @@ impl ValueTable {
                 }
                 self.epoch = self.epoch.max(*epoch);
             }
+            TableChange::Values(change, lowest_pending, link) if link.is_reply_only() => {
+                self.replies.merge(change, self.epoch, *lowest_pending, at);
+                return true;
+            }
             TableChange::Values(change, lowest_pending, link) => {
                 if !change.deltas.iter().all(|delta| self.can_apply(delta)) {
                     return false;
@@ -142,8 +146,9 @@ impl ValueTable {
                 (self.history.is_none() || self.epoch < *epoch) && *base == self.fingerprint()
             }
             TableChange::Values(change, _, link) => self.history.as_ref().is_some_and(|history| {
+                let last = history.last(change.epoch);
                 (change.epoch, link.merge_id) == (self.epoch, history.merge_id)
-                    && (link.previous..link.index).contains(&history.last(change.epoch))
+                    && (last == link.previous || (link.previous..link.index).contains(&last))
             }),
         }
     }

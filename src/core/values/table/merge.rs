@@ -24,6 +24,7 @@ impl ValueTable {
         other.has_one_history = self.has_one_history;
         if self.supersedes(&other) {
             self.adopt_commits(&other);
+            self.adopt_replies(&other, now);
         } else if other.supersedes(self) {
             self.replace_with(other);
         } else {
@@ -129,6 +130,15 @@ impl ValueTable {
     /// Adopts the commit point of a table that this one supersedes.
     pub(super) fn adopt_commits(&mut self, other: &Self) {
         self.committed = self.committed.max(other.committed);
+    }
+
+    /// Adopts the replies of a table with the same version. One that comes from a disk lacks those of reads.
+    fn adopt_replies(&mut self, other: &Self, now: Millis) {
+        if self.fingerprint() == other.fingerprint() {
+            let replies = other.replies.snapshot_entries(now).collect();
+            let snapshot = ValuesSnapshot { replies, ..ValuesSnapshot::new(other.epoch) };
+            self.replies.merge(&snapshot, self.epoch, 0, now);
+        }
     }
 
     /// Like [`Self::merge_by_key`], but only the keys that differ are copied. In a large table, those are few.

@@ -54,11 +54,7 @@ async fn a_hung_write_is_reported_until_it_completes() {
     let writer = File::create(&log).expect("the file can be created");
     let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(writer).finish();
     let _guard = orbweb_testing::log_capture::start(subscriber);
-    let config = Config {
-        data_dir: Some(dir.path().join("data")),
-        data_sync: Duration::ZERO,
-        ..Config::default()
-    };
+    let config = Config { data_dir: Some(dir.path().join("data")), ..Config::default() };
     let (engine, mut calls) = EngineHandle::new();
     let (engine_sender, _mailbox) = EngineSender::channel();
     let opened =
@@ -68,15 +64,17 @@ async fn a_hung_write_is_reported_until_it_completes() {
     let persistence = Arc::new(persistence);
     let shared = persistence.clone();
     let writing = tokio::spawn(async move {
-        let records = || vec![Record::ClusterTime { ms: 1 }];
-        shared.write(loaded.log, records, WriteTime::default(), Members::default()).await.is_some()
+        let records = vec![Record::ClusterTime { ms: 1 }];
+        let write =
+            |log: &mut DiskLog<_>| log.write(records, WriteTime::default(), &Members::default());
+        shared.write(loaded.log, write).await.is_some()
     });
 
     // The engine is notified of the hang.
     let sessions = SessionSettings::default();
     let settings = Settings { slots: config.slots, copies: config.copies, sessions };
     let mut machine = StateMachine::new(Incarnation(1), settings, 1);
-    machine.disk().require_sync();
+    machine.disk().set_sync_policy(sync_policy(&config));
     let started_at = Instant::now();
     let call = calls.recv().await.expect("the task is running");
     assert_eq!(started_at.elapsed(), HANG_THRESHOLD);

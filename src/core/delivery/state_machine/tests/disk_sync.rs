@@ -1,17 +1,33 @@
-//! Nodes with synchronous writes, which acknowledge only data that is on their disks.
+//! What waits for the disks: with `data_sync = "0s"` every commit, and by default only writers. Disks are written only
+//! when a test says so.
+use super::handover::cluster_state_event;
+use super::locks::{is_granted, key, lock, lock_holder, read};
 use super::*;
+use orbweb_protocol::disk::append;
 use orbweb_protocol::headroom::Headroom;
+use orbweb_protocol::value::{Transaction, Ttl, ValueEdit, ValueRequest, ValueStep};
+use orbweb_slots::disk::SyncPolicy;
+
+const NODES: [Incarnation; 3] = [Incarnation(4), Incarnation(5), Incarnation(6)];
 
 impl Mesh {
     /// Three nodes. Those in `synchronous` count as replicas only for data that is on their disks.
     fn with_disks(synchronous: &[Incarnation]) -> Self {
+        Self::with_policy(SyncPolicy::BeforeCommit, synchronous)
+    }
+
+    fn with_default_disks() -> Self {
+        Self::with_policy(SyncPolicy::BeforeAcknowledgement, &NODES)
+    }
+
+    fn with_policy(policy: SyncPolicy, synchronous: &[Incarnation]) -> Self {
         let mut mesh = Self::new();
-        let nodes = [4, 5, 6].map(Incarnation);
+        let nodes = NODES;
         mesh.machines =
             nodes.map(|node| (node, StateMachine::new(node, SETTINGS, node.0 as u64))).into();
         for node in synchronous {
             let machine = mesh.machines.get_mut(node).expect("one of the three");
-            machine.disk().require_sync();
+            machine.disk().set_sync_policy(policy);
             machine.disk().enable_journal([]);
         }
         mesh.set_view(&nodes);
@@ -31,6 +47,29 @@ impl Mesh {
         for node in nodes {
             self.sync_disk(node);
         }
+    }
+
+    /// Writes the disks of all nodes until nothing waits. Returns the bytes that they have written.
+    fn sync_all(&mut self) -> usize {
+        let mut bytes = Vec::new();
+        for node in NODES.repeat(8) {
+            let machine = self.machines.get_mut(&node).expect("a node");
+            let batch = machine.disk().take_batch(Millis(self.now), &Default::default());
+            let synced = Event::JournalSynced(batch.number);
+            for record in batch.into_records() {
+                append(&mut bytes, &record).expect("records are serializable");
+            }
+            self.inject(node, synced);
+            self.run(20);
+        }
+        bytes.len()
+    }
+
+    /// Makes a request while the disks work. Also returns the bytes that they have written.
+    fn request_with_disks(&mut self, node: Incarnation, kind: RequestKind) -> (Reply, usize) {
+        let number = self.start_request(node, alice(), kind);
+        let bytes = self.sync_all();
+        (self.replies.remove(&number).expect("a reply"), bytes)
     }
 
     /// The number of a node's next journal batch, if something waits for it.
@@ -53,7 +92,7 @@ impl Mesh {
 #[test]
 fn a_publication_is_acknowledged_when_it_is_on_enough_disks() {
     for first in [0, 1] {
-        let mut mesh = Mesh::with_disks(&[4, 5, 6].map(Incarnation));
+        let mut mesh = Mesh::with_disks(&NODES);
         let [owner, follower, third] = mesh.roles();
         let number = mesh.start_request(third, alice(), publication("a"));
         mesh.run(100);
@@ -88,7 +127,7 @@ fn nodes_without_synchronous_writes_count_as_replicas_immediately() {
 
 #[test]
 fn a_snapshot_counts_as_a_replica_once_it_is_on_disk() {
-    let mut mesh = Mesh::with_disks(&[4, 5, 6].map(Incarnation));
+    let mut mesh = Mesh::with_disks(&NODES);
     let [owner, follower, third] = mesh.roles();
     let number = mesh.start_request(owner, alice(), publication("a"));
     mesh.run(20);
@@ -110,7 +149,7 @@ fn a_snapshot_counts_as_a_replica_once_it_is_on_disk() {
 
 #[test]
 fn a_node_with_a_failing_disk_refuses_writes_and_recovers_later() {
-    let mut mesh = Mesh::with_disks(&[4, 5, 6].map(Incarnation));
+    let mut mesh = Mesh::with_disks(&NODES);
     let [owner, follower, third] = mesh.roles();
     let pending = mesh.start_request(third, alice(), publication("a"));
     mesh.run(20);
@@ -130,4 +169,155 @@ fn a_node_with_a_failing_disk_refuses_writes_and_recovers_later() {
     // If a follower can't write, the owners of its slots are notified.
     mesh.inject(owner, Event::Headroom([(follower, Headroom::DiskFailed)].into()));
     assert_eq!(mesh.request(third, publication("d")), Reply::Failed(ErrorCode::NoDisk));
+}
+
+#[test]
+fn by_default_subscribers_wait_for_no_disk_and_the_publisher_for_one() {
+    let mut mesh = Mesh::with_default_disks();
+    let [owner, follower, third] = mesh.roles();
+    mesh.connect(third, 1);
+
+    for (publisher, responder) in [(owner, owner), (third, owner), (follower, follower)] {
+        // The follower delivers early only while one of its clients subscribes.
+        if publisher == follower {
+            mesh.connect(follower, 2);
+        }
+        let number = mesh.start_request(publisher, alice(), publication("a"));
+        mesh.run(100);
+        assert!(mesh.take_publications().contains(&(third, "a".to_owned())));
+        assert_eq!(mesh.acked_replicas(number), None, "it is on no disk");
+
+        mesh.sync_disk(responder);
+        assert_eq!(mesh.acked_replicas(number), Some(2));
+    }
+}
+
+#[test]
+fn a_batch_that_was_taken_before_a_publication_does_not_acknowledge_it() {
+    let mut mesh = Mesh::with_default_disks();
+    let [owner, _, third] = mesh.roles();
+    let first = mesh.start_request(third, alice(), publication("a"));
+    mesh.run(20);
+    let batch = mesh.awaited_batch(owner).expect("an awaited batch");
+    let second = mesh.start_request(third, alice(), publication("b"));
+    mesh.run(20);
+
+    mesh.inject(owner, Event::JournalSynced(batch));
+    mesh.run(20);
+    assert_eq!([first, second].map(|it| mesh.acked_replicas(it)), [Some(2), None]);
+}
+
+#[test]
+fn a_retry_at_the_next_owner_waits_for_that_disk() {
+    let mut mesh = Mesh::with_default_disks();
+    let [owner, follower, third] = mesh.roles();
+    let number = mesh.start_request(third, alice(), publication("a"));
+    mesh.run(500);
+    mesh.kill(owner);
+    mesh.sync_disk(third);
+    mesh.run(1_000);
+    assert_eq!(mesh.acked_replicas(number), None);
+
+    mesh.sync_disk(follower);
+    assert_eq!(mesh.acked_replicas(number), Some(2));
+    assert_eq!(mesh.history_len(third), Ok(1));
+}
+
+#[test]
+fn a_leaving_node_stays_until_the_disk_of_the_next_owner_has_its_data() {
+    let mut mesh = Mesh::with_default_disks();
+    let [owner, follower, third] = mesh.roles();
+    mesh.request_with_disks(third, publication("a"));
+
+    mesh.inject(owner, Event::Leave);
+    for node in NODES {
+        mesh.inject(node, cluster_state_event(&[follower, third], &[owner], Serving::Full));
+    }
+    for _ in 0..20 {
+        mesh.sync_disks([owner, third]);
+        mesh.run(200);
+    }
+    assert!(mesh.drained.is_empty());
+
+    mesh.sync_all();
+    assert_eq!(mesh.drained.len(), 1);
+}
+
+#[test]
+fn by_default_a_value_waits_for_the_disks_of_all_its_replicas() {
+    for first in [0, 1] {
+        let mut mesh = Mesh::with_default_disks();
+        let roles @ [_, _, third] = mesh.roles();
+        mesh.request_with_disks(third, super::locks::unlock());
+
+        let number = mesh.start_request(third, alice(), lock("a"));
+        mesh.run(100);
+        mesh.sync_disk(roles[first]);
+        let reading = mesh.start_request(third, alice(), read());
+        mesh.run(100);
+        assert!(mesh.replies.is_empty(), "it is on one disk: {:?}", mesh.replies);
+
+        mesh.sync_all();
+        assert_eq!(mesh.replies.remove(&number).map(is_granted), Some(Ok(true)));
+        assert_eq!(mesh.replies.remove(&reading).map(lock_holder), Some(Some("a".into())));
+    }
+}
+
+#[test]
+fn an_operation_that_changes_nothing_needs_no_disk_and_keeps_its_reply_through_a_failover() {
+    let mut mesh = Mesh::with_default_disks();
+    let [owner, follower, third] = mesh.roles();
+    mesh.request_with_disks(third, lock("a"));
+    mesh.run(2_000);
+    mesh.sync_all();
+
+    assert_eq!(is_granted(mesh.request(third, lock("b"))), Ok(false));
+    mesh.run(2_000);
+    assert_eq!(mesh.sync_all(), 0, "bytes were written");
+
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Result { .. });
+    let number = mesh.start_request(third, alice(), lock("c"));
+    mesh.run(20);
+    mesh.drop_if = |_| false;
+    mesh.kill(owner);
+    for _ in 0..10 {
+        mesh.sync_disks([follower, third]);
+        mesh.run(100);
+    }
+    assert_eq!(mesh.replies.remove(&number).map(is_granted), Some(Ok(false)));
+}
+
+#[test]
+fn a_large_read_beside_a_write_reaches_no_disk() {
+    const LARGE: usize = 50_000;
+    let run = |steps: &[ValueStep]| {
+        let transaction = Transaction { guards: Vec::new(), steps: steps.into() };
+        RequestKind::Operation(OperationBody::Values(ValueRequest::Run(transaction).into()))
+    };
+    let mut mesh = Mesh::with_default_disks();
+    let [.., third] = mesh.roles();
+    let set = ValueEdit::Set(vec![7; LARGE].into(), Ttl::Infinite);
+    let (_, bytes) = mesh.request_with_disks(third, run(&[ValueStep::new(key(), set)]));
+    assert!(bytes > 2 * LARGE, "both replicas store the value");
+
+    let get = ValueStep::new(key(), ValueEdit::ReadOnly).returning_previous();
+    let expire = ValueStep::new(key(), ValueEdit::SetTtl(Ttl::Ms(60_000)));
+    let (reply, bytes) = mesh.request_with_disks(third, run(&[get, expire]));
+    assert!(matches!(reply, Reply::Values(reply) if reply.size_bytes() > LARGE));
+    assert!((1..2_000).contains(&bytes), "{bytes} bytes were written");
+}
+
+#[test]
+fn by_default_a_failed_disk_refuses_only_those_who_would_wait_for_it() {
+    let mut mesh = Mesh::with_default_disks();
+    let [owner, follower, third] = mesh.roles();
+    mesh.machines.get_mut(&owner).expect("a node").disk().record_stall();
+    mesh.connect(third, 1);
+    assert_eq!(mesh.request(third, publication("a")), Reply::Failed(ErrorCode::NoDisk));
+    assert_eq!(mesh.set_attribute(third, "theme", "dark"), Reply::Failed(ErrorCode::NoDisk));
+
+    mesh.request_with_disks(third, super::locks::unlock());
+    mesh.inject(owner, Event::Headroom([(follower, Headroom::DiskFailed)].into()));
+    assert_eq!(mesh.request(third, lock("a")), Reply::Failed(ErrorCode::NoDisk));
+    assert!(matches!(mesh.request_with_disks(third, publication("b")).0, Reply::Published { .. }));
 }

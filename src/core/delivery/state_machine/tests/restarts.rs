@@ -4,6 +4,7 @@ use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
 use super::*;
 use orbweb_members::departures::DEPARTURE_TTL_MS;
 use orbweb_protocol::value::ValueSettings;
+use orbweb_slots::disk::SyncPolicy;
 use orbweb_slots::restore::StoredSlot;
 
 /// Three nodes with disks.
@@ -318,12 +319,13 @@ fn by_default_a_write_that_was_in_flight_when_the_others_failed_survives_their_e
     assert_eq!(cluster.request(follower, read()).map(lock_holder), Some(None));
 }
 
-/// With `data_sync = "0s"`, the lock is released, and then the power fails. One replica's disk is restored from a snapshot
+/// The lock is released, and then the power fails. One replica's disk is restored from a snapshot
 /// from before that write, and the other replica starts last. The write is preceded and followed by pauses.
 fn assert_write_survives_snapshot(pause_before_ms: u64, pause_after_ms: u64) {
     for restores_owner in [false, true] {
-        let (mut cluster, [owner, follower, third]) =
-            Cluster::with_lock_and(true, |machine| machine.disk().require_sync());
+        let (mut cluster, [owner, follower, third]) = Cluster::with_lock_and(true, |machine| {
+            machine.disk().set_sync_policy(SyncPolicy::BeforeAcknowledgement)
+        });
         let (restored, late) = if restores_owner { (owner, follower) } else { (follower, owner) };
         cluster.run(pause_before_ms);
         let snapshot = cluster.disks.0[&restored].clone();

@@ -225,8 +225,8 @@ impl SlotData {
                     self.users.get_mut(user).map(|mut record| record.commit(stamped));
                 notification.map_or(Committed::Nothing, Committed::Record)
             }
-            Change::Values { change, .. } => {
-                self.commit_values(Stamp { epoch: change.epoch, index });
+            Change::Values { change: values, .. } if change.writes_values() => {
+                self.commit_values(Stamp { epoch: values.epoch, index });
                 Committed::Nothing
             }
             _ => Committed::Nothing,

@@ -3,6 +3,7 @@
 use super::operations::DedupResult;
 use crate::data::slot_data::NewPublication;
 use crate::mutant::{Rule, is_disabled};
+use crate::slot::headroom::NewData;
 use crate::slot::node_state::SlotContext;
 use crate::slot::outcomes::SequencedOperation;
 use crate::slot::owned::OwnedSlot;
@@ -57,7 +58,7 @@ impl OwnedSlot<'_> {
             Restore::Publication { message, ttl_ms, offset, previous } => {
                 let stream = self.data().and_then(|data| data.stream(&channel));
                 let refusal = check_stream(stream, offset, previous)
-                    .or_else(|| self.check_capacity(true, cx.node));
+                    .or_else(|| self.check_capacity(NewData::Publication, cx.node));
                 if refusal.is_none() {
                     let new = NewPublication {
                         ttl_ms,

@@ -4,15 +4,17 @@ use std::sync::Arc;
 
 use crate::data::slot_data::NewPublication;
 use crate::mutant::{Rule, is_disabled};
+use crate::slot::headroom::NewData;
 use crate::slot::node_state::SlotContext;
 use crate::slot::outcomes::{OperationStatus, SequencedOperation};
 use crate::slot::owned::OwnedSlot;
+use crate::slot::results::OperationResult;
 use crate::slot::values::OwnedValues;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::message::{Message, OperationId};
-use orbweb_protocol::peer::{Lane, Operation, OperationBody, Outcome, PeerFrame};
+use orbweb_protocol::peer::{Operation, OperationBody, Outcome};
 use orbweb_streams::stream::Stream;
 
 /// The result of checking whether an operation is a duplicate.
@@ -52,10 +54,16 @@ impl OwnedSlot<'_> {
         operation: Operation,
         cx: &mut SlotContext<'_>,
     ) {
-        let number = operation.number;
-        if let Some(outcome) = self.apply_in_order(requester, operation, cx) {
-            let frame = PeerFrame::Result { slot: self.id, number, outcome };
-            cx.out.send(requester, Lane::Data, frame);
+        let id = OperationId { requester, number: operation.number };
+        let Some(outcome) = self.apply_in_order(requester, operation, cx) else { return };
+
+        // A retry may find its change committed, but not on a disk yet.
+        let is_done = matches!(outcome, Outcome::Published { .. } | Outcome::Changed { .. });
+        let result = OperationResult { slot: self.id, operation: id, outcome };
+        if is_done {
+            result.send_when_synced(cx);
+        } else {
+            result.send(cx.out);
         }
     }
 
@@ -173,8 +181,8 @@ impl OwnedSlot<'_> {
             }
         }
         let refusal = match key.is_some() && first_with_key.is_none() {
-            true => self.check_key_capacity(cx.node),
-            false => self.check_capacity(true, cx.node),
+            true => self.check_key_capacity(NewData::Publication, cx.node),
+            false => self.check_capacity(NewData::Publication, cx.node),
         };
         if let Some(code) = refusal.or_else(|| self.check_waiting_capacity(&channel, cx.node)) {
             let decisions = self.decisions(cx);

@@ -2,6 +2,7 @@
 //! uncommitted data waits for the commit.
 use super::QueryResult;
 use super::subscribe::Subscriber;
+use crate::slot::headroom::NewData;
 use crate::slot::node_state::SlotContext;
 use crate::slot::owned::{OwnedSlot, OwnerState};
 use crate::slot::parked::OwnerRequest;
@@ -173,7 +174,7 @@ impl OwnedSlot<'_> {
         respond: impl FnOnce(Position) -> Response,
     ) -> QueryResult {
         let Some(position) = self.stream(channel).map(Stream::committed) else {
-            if let Some(code) = self.check_capacity(false, cx.node) {
+            if let Some(code) = self.check_capacity(NewData::Stream, cx.node) {
                 return code.into();
             }
             let Stamp { epoch, index } = self.next_stamp();

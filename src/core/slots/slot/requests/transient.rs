@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::operations::DedupResult;
 use crate::mutant::{Rule, is_disabled};
+use crate::slot::headroom::NewData;
 use crate::slot::node_state::{NodeState, SlotContext};
 use crate::slot::outcomes::{OperationStatus, SequencedOperation};
 use crate::slot::owned::OwnedSlot;
@@ -66,7 +67,7 @@ impl OwnedSlot<'_> {
             cx.node.app.counters.duplicate_operations += 1;
             return duplicate.outcome();
         }
-        if let Some(code) = self.check_key_capacity(cx.node) {
+        if let Some(code) = self.check_key_capacity(NewData::Publication, cx.node) {
             return Some(Outcome::Failed(code));
         }
         let waiters = self.propose_key(channel, key, id, cx);
@@ -90,9 +91,13 @@ impl OwnedSlot<'_> {
     }
 
     /// Returns the error for a publication with a new idempotency key, or `None` if there is capacity.
-    pub(crate) fn check_key_capacity(&mut self, node: &mut NodeState) -> Option<ErrorCode> {
+    pub(crate) fn check_key_capacity(
+        &mut self,
+        new: NewData,
+        node: &mut NodeState,
+    ) -> Option<ErrorCode> {
         let full = !self.open_data(node).idempotency_keys().has_capacity();
         let full = full.then_some(ErrorCode::TooManyRequests);
-        full.or_else(|| self.check_capacity(true, node))
+        full.or_else(|| self.check_capacity(new, node))
     }
 }

@@ -54,9 +54,6 @@ impl OwnedValues<'_, '_> {
     fn send_part(&mut self, parts: &mut Parts, cx: &mut SlotContext<'_>) {
         let part = parts.take_next(self.0.next_stamp());
         self.0.protocol().append(part, cx);
-
-        // The disk gets only the whole change, but it is a sync that lets this node count for an index.
-        cx.node.disk.record_write(self.0.id);
         self.0.state.value_writes.last_large_change = (parts.last_index(), cx.now);
         cx.node.app.pending.large_writes.insert(self.0.id);
     }

@@ -9,7 +9,7 @@ use crate::slot::waiters::{DEFERRED_MAX, DeferredResponse};
 use orbweb_primitives::lazy_box::HasEmpty as _;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::peer::{Change, Lane, PeerFrame, Response};
+use orbweb_protocol::peer::{Lane, PeerFrame, Response};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{
     STEP_OVERHEAD_BYTES, StepOutcome, TRANSACTION_BYTES_MAX, ValueKey, ValueQuery, ValueResponse,
@@ -143,9 +143,7 @@ impl OwnedValues<'_, '_> {
             .owner
             .log_mut()
             .filter(|_| !is_committed && !is_disabled(Rule::ValuesReadCommitted));
-        let last = log.and_then(|log| {
-            log.uncommitted_mut().rfind(|it| matches!(*it.change, Change::Values { .. }))
-        });
+        let last = log.and_then(|log| log.uncommitted_mut().rfind(|it| it.change.writes_values()));
         match last.map(|it| &mut it.waiters) {
             None => response.send(cx.out),
             Some(waiting) if waiting.responses.len() < DEFERRED_MAX => {

@@ -1,0 +1,119 @@
+"""By default, what was acknowledged is on a disk, and only writers wait for that."""
+
+import asyncio
+import contextlib
+import pathlib
+import subprocess
+from collections.abc import Iterator
+
+from harness import Cluster, Raw, cluster, token
+from harness.redis import RedisClient, open_redis, redis_cluster, start_all
+
+# Makes each fsync of a log last until a file is gone.
+BLOCKING_DISK = """
+#include <stdlib.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+int fdatasync(int descriptor) {
+    while (access(getenv("DISK_BLOCKER"), F_OK) == 0) usleep(5000);
+    return syscall(SYS_fdatasync, descriptor);
+}
+"""
+POLL = "redis.call('ZREMRANGEBYSCORE', KEYS[2], 0, 1) return redis.call('LPOP', KEYS[1])"
+# Each command with its reply, given the data of `prepare`.
+CHANGE_NOTHING = [
+    (["GET", "visits"], b"1"),
+    (["SINTER", "friends:1", "friends:2"], [b"bob"]),
+    (["LPOP", "jobs"], None),
+    (["RPOPLPUSH", "jobs", "running"], None),
+    (["ZPOPMIN", "delayed"], []),
+    (["DEL", "absent"], 0),
+    (["EXPIRE", "absent", 10], 0),
+    (["SET", "visits", 5, "NX"], None),
+    (["SREM", "friends:1", "nobody"], 0),
+    (["EVAL_RO", "return redis.call('GET', KEYS[1])", 1, "visits"], b"1"),
+    (["EVAL", POLL, 2, "jobs", "delayed"], None),
+]
+
+
+async def prepare(client: RedisClient) -> None:
+    commands = [["SADD", "friends:1", "ann", "bob"], ["SADD", "friends:2", "bob", "eve"], ["INCR", "visits"]]
+    assert await client.pipeline(commands) == [2, 2, 1]
+
+
+async def written_bytes(nodes: Cluster) -> float:
+    return sum([await node.counter("orbweb_data_written_bytes_total") for node in nodes])
+
+
+@contextlib.contextmanager
+def blocked(blocker: pathlib.Path) -> Iterator[None]:
+    blocker.touch()
+    try:
+        yield
+    finally:
+        blocker.unlink()
+
+
+async def test_only_writers_wait_for_a_disk(tmp_path: pathlib.Path) -> None:
+    library, blocker = tmp_path / "disk.so", tmp_path / "blocker"
+    compiler = ["cc", "-shared", "-fPIC", "-o", library, "-x", "c", "-"]
+    await asyncio.to_thread(subprocess.run, compiler, input=BLOCKING_DISK, text=True, check=True)
+
+    async with cluster(1, start=False) as c:
+        node = open_redis(c[0])
+        node.prefix = ["env", f"LD_PRELOAD={library}", f"DISK_BLOCKER={blocker}"]
+        await start_all(c)
+        with contextlib.closing(await RedisClient.connect(node.redis_port)) as client:
+            await prepare(client)
+
+            async with await Raw.dial(node.ws) as page:
+                with blocked(blocker):
+                    await page.connect(token=token("alice"))
+                    assert "error" not in await page.call(subscribe={"channel": "long:new"})
+                    for command, reply in CHANGE_NOTHING:
+                        assert await client(*command) == reply, command
+                assert await client("INCR", "visits") == 2
+
+                with blocked(blocker):
+                    publishing = asyncio.create_task(node.call("publish", channel="long:new", data="hello"))
+                    assert (await page.receive())["push"]["pub"]["data"] == "hello"
+                    await node.call("history", channel="long:new")
+                    assert not publishing.done(), "it was acknowledged before it was on the disk"
+                assert (await publishing)["offset"] == 1
+
+
+async def test_no_read_is_written_to_a_disk() -> None:
+    rounds, large = 100, b"x" * 50_000
+    async with redis_cluster(3) as c:
+        for node in c:
+            with contextlib.closing(await RedisClient.connect(node.redis_port)) as client:
+                assert await client("FLUSHDB") == "OK"
+                assert await client("SET", "page", large) == "OK"
+                await prepare(client)
+
+                before = await written_bytes(c)
+                for command, reply in CHANGE_NOTHING * rounds:
+                    assert await client(*command) == reply, command
+                # The nodes also write their clocks. The smallest change has 100 bytes on each of two disks.
+                assert await written_bytes(c) - before < 100 * rounds
+
+                before = await written_bytes(c)
+                read, count = ["GET", "page"], ["INCR", "views"]
+                assert await client.pipeline([count, read, count]) == [1, large, 2]
+                assert (await client.pipeline([["MULTI"], read, count, ["EXEC"]]))[-1] == [large, 3]
+                script = "redis.call('INCR', KEYS[2]) return redis.call('GET', KEYS[1])"
+                assert await client("EVAL", script, 2, "page", "views") == large
+                assert await written_bytes(c) - before < len(large)
+
+
+async def test_a_single_node_loses_no_acknowledged_increment_when_it_is_killed() -> None:
+    async with redis_cluster(1) as c:
+        for _ in range(3):
+            with contextlib.closing(await RedisClient.connect(c[0].redis_port)) as client:
+                counts = [await client("INCR", "visits") for _ in range(50)]
+                c[0].kill()
+
+            await start_all(c)
+            with contextlib.closing(await RedisClient.connect(c[0].redis_port)) as client:
+                assert await client("GET", "visits") == str(counts[-1]).encode()
