@@ -202,6 +202,20 @@ impl Scenario {
         !Self::COMPONENT.contains(&self)
     }
 
+    /// Whether it chooses by itself if nodes have disks, because it needs nodes that forget. In all other scenarios, they
+    /// have disks with every second seed.
+    pub(crate) fn decides_on_disks(self) -> bool {
+        matches!(
+            self,
+            Self::CutOffJoin
+                | Self::CutOffQuorum
+                | Self::CutOffLayout
+                | Self::LoneJoiner
+                | Self::LostRecords
+                | Self::Orchestrator
+        )
+    }
+
     /// Whether it also checks channels without history. These scenarios keep a running node away for less than 10 s.
     pub(crate) fn has_ephemeral_workload(self) -> bool {
         matches!(

@@ -12,6 +12,7 @@
 //! reduces one that fails. [`frozen`] has the workloads for instruction counts.
 mod convergence;
 mod disks;
+mod durability;
 mod entropy;
 mod faults;
 mod foreign_nodes;

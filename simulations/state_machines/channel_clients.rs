@@ -171,6 +171,10 @@ impl ChannelClients {
         for payloads in lists {
             payloads.retain(|payload| !is_unsynced(payload));
         }
+    }
+
+    /// Records that a power loss may take what subscribers have received since this time.
+    pub(crate) fn record_unsynced_since(&mut self, at: u64) {
         for it in self.subscribers.values_mut() {
             it.maybe_unsynced |= it.reached_at >= at;
         }

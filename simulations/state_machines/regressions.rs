@@ -2,7 +2,11 @@
 //! `.ci/sim fixed` runs them optimised, and `cargo test` only runs the short ones.
 use anyhow::Context as _;
 
-use crate::world::{plans, scaling};
+use orbweb_slots::disk::SyncPolicy;
+use simulator::timeline::Timeline;
+
+use crate::world::config::RunConfig;
+use crate::world::{World, plans, scaling};
 use crate::{RUNNER, Scenario};
 
 /// Seeds of the scenario `values`.
@@ -63,6 +67,15 @@ pub(crate) fn run() -> anyhow::Result<()> {
         RUNNER
             .run(Scenario::Values, *seed, 0)
             .with_context(|| format!("--scenario values --seed {seed}"))?;
+
+        // A wait for disks moves the events of a run, and these bugs have shown without it.
+        let config = RunConfig::from_seed(Scenario::Values, *seed);
+        if config.scenario != Scenario::Blackouts && config.sync_policy != SyncPolicy::Periodic {
+            let config = RunConfig { sync_policy: SyncPolicy::Periodic, ..config };
+            World::new(config, *seed, Timeline::default())
+                .run()
+                .with_context(|| format!("values, seed {seed}, without disks"))?;
+        }
     }
     plans::regressions::check(PLAN_SEEDS)?;
     for (plan, seed) in SEEDED_PLANS {

@@ -17,8 +17,8 @@ pub(crate) enum Scenario {
     Storms,
     /// All faults at once.
     Chaos,
-    /// All nodes repeatedly lose power at once, and restart from their disks. What was acknowledged before the last
-    /// sync must survive, even if one disk is lost.
+    /// All nodes repeatedly lose power at once, and restart from their disks. What was acknowledged must
+    /// survive. What was acknowledged before the last sync must do so even if one disk is lost.
     Blackouts,
     /// Processes use counters, locks and job queues under the faults of `crashes`, `storms`, `chaos` or `blackouts`.
     /// With `crashes`, nodes are also partitioned, alone or in groups. While only one side serves, values must behave
@@ -44,6 +44,7 @@ impl fmt::Display for Scenario {
 pub(crate) const REQUIRED_MARKS: &[&str] = &[
     "acknowledged after fsync",
     "attributes read",
+    "blackout without an excuse",
     "claim incomplete",
     "claim rejected",
     "claim won",

@@ -75,8 +75,10 @@ pub(crate) struct Setup {
     pub(crate) gatewayworker: Option<config::Resume>,
     /// The setting `values.memory_max`.
     pub(crate) value_bytes_max: Option<u64>,
-    /// The data directory, if nodes have disks. Such nodes acknowledge only synced writes.
+    /// The data directory, if nodes have disks.
     pub(crate) data_dir: Option<PathBuf>,
+    /// The setting `data_sync`: 0 s, or not set.
+    pub(crate) data_sync: Option<Duration>,
     pub(crate) network_quality: NetworkQuality,
     /// The peer protocol versions that newly started nodes support.
     pub(crate) versions: RangeInclusive<u16>,
@@ -117,6 +119,7 @@ impl Setup {
             gatewayworker: None,
             value_bytes_max: None,
             data_dir: None,
+            data_sync: None,
             network_quality: NetworkQuality {
                 latency_ms: (latency_ms_min, latency_ms_min + rng.random_range(0..=4)),
                 ..NetworkQuality::default()
@@ -198,6 +201,11 @@ impl Setup {
     /// Gives each node a disk.
     pub(crate) fn with_disks(self) -> Self {
         Self { data_dir: Some(PathBuf::from("data")), ..self }
+    }
+
+    /// Gives each node a disk for which all commits wait. Only then may a power loss destroy a disk, too.
+    pub(crate) fn with_synced_commits(self) -> Self {
+        Self { data_sync: Some(Duration::ZERO), ..self.with_disks() }
     }
 
     /// Skews the machines' clocks.
@@ -298,6 +306,7 @@ impl Setup {
             bootstrap_expect: (self.nodes % 2 == 1).then_some(self.nodes as u16),
             zone: self.zones.map(|zones| format!("z{}", node % zones)),
             data_dir: self.data_dir.clone(),
+            data_sync: self.data_sync,
             client: config::ClientConfig {
                 allow_anonymous: true,
                 allow_sessions: self.attributes,
@@ -305,10 +314,6 @@ impl Setup {
                 ..config::ClientConfig::default()
             },
             ..Config::default()
-        };
-        config.data_sync = match self.partition {
-            Partition::Serve if config.data_dir.is_some() => Duration::ZERO,
-            _ => config.default_data_sync(),
         };
         config.token.hmac_secret = Some(SecretString::new(TOKEN_KEY));
         config.api.keys = vec![SecretString::new(API_KEY)].into();

@@ -34,6 +34,7 @@ pub(super) fn generate(seed: u64, partition: Partition) -> Setup {
         value_bytes_max: None,
         replica_wait: None,
         data_dir: None,
+        data_sync: None,
         versions: PROTOCOL_MIN..=PROTOCOL_MAX,
         clock_skew: false,
         foreign_nodes: 0,

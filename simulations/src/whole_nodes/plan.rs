@@ -74,6 +74,12 @@ impl Plan {
         self.steps.iter().any(|step| disk_classes.contains(&step.fault.class()))
     }
 
+    /// Whether a disk is destroyed in the moment in which all nodes lose power.
+    pub(crate) fn destroys_disk(&self) -> bool {
+        let mut faults = self.steps.iter().map(|step| &step.fault);
+        faults.any(|fault| matches!(fault, PlannedFault::PowerLoss { damaged: Some(_) }))
+    }
+
     /// Whether two sides of a partition may serve independently.
     pub(crate) fn may_partition(&self, nodes: usize) -> bool {
         self.rounds().iter().any(|round| may_partition(round, nodes))

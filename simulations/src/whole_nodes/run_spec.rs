@@ -30,7 +30,11 @@ impl RunSpec {
     }
 
     pub(crate) fn setup(&self) -> Setup {
-        let generated = Setup::generate(self.seed);
+        let mut generated = Setup::generate(self.seed);
+        if self.seed % 2 == 1 && !self.scenario.decides_on_disks() {
+            generated = generated.with_disks();
+        }
+
         let generated = match self.scenario {
             Scenario::Fifty => generated.resized(Some(50), Some(50)),
             Scenario::CutOffJoin => Setup {
@@ -65,8 +69,9 @@ impl RunSpec {
             },
             Scenario::Aftermath => generated.with_short_history_ttl(),
             Scenario::Records => generated.with_attributes(),
-            // A node that restarts with its disk has data that the others may have dropped in the meantime.
-            Scenario::RollingRestart if self.seed.is_multiple_of(2) => generated.with_disks(),
+            Scenario::Outage | Scenario::Disks if self.seed.is_multiple_of(3) => {
+                generated.with_attributes().with_synced_commits()
+            }
             Scenario::Outage | Scenario::Disks => generated.with_attributes().with_disks(),
             Scenario::Orchestrator => Setup {
                 nodes: 3,
@@ -129,9 +134,11 @@ impl RunSpec {
             }
             Scenario::Lookalikes => generated.with_disks(),
             Scenario::Strangers => generated.with_foreign_cluster(),
-            Scenario::Swarm if Plan::generate(self.seed, &generated).needs_disks() => {
-                generated.with_disks()
-            }
+            Scenario::Swarm => match Plan::generate(self.seed, &generated) {
+                plan if plan.destroys_disk() => generated.with_synced_commits(),
+                plan if plan.needs_disks() => generated.with_disks(),
+                _ => generated,
+            },
             _ => generated,
         };
         generated.resized(self.nodes, self.clients)

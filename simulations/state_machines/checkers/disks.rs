@@ -91,17 +91,15 @@ pub(crate) fn check_restored(
     Ok(())
 }
 
-/// Checks that a damaged disk claims to be complete only if it still has all that was `synced`.
-pub(crate) fn check_damaged(
-    synced: &RecoveredState,
-    damaged: &RecoveredState,
-) -> anyhow::Result<()> {
+/// Checks that a damaged disk claims to be complete only if it still has all that other nodes rely on: what it had synced
+/// at the cluster time `synced_ms`.
+pub(crate) fn check_damaged(synced_ms: u64, damaged: &RecoveredState) -> anyhow::Result<()> {
     let mut runs = damaged.votes.iter().flat_map(|votes| &votes.runs);
     ensure!(
-        damaged.cluster_time_ms >= synced.cluster_time_ms || !runs.any(|run| run.is_complete),
+        damaged.cluster_time_ms >= synced_ms || !runs.any(|run| run.is_complete),
         "I14: a disk has lost its writes from {} to {} ms, and counts as complete",
         damaged.cluster_time_ms,
-        synced.cluster_time_ms,
+        synced_ms,
     );
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Blackouts: all nodes lose power at once, and restart from their disks. One disk may be lost, corrupted, full or
-//! outdated, or come back late. Everything that was acknowledged before the last sync must survive.
+//! outdated, or come back late. By default, everything that was acknowledged must survive. If a disk is destroyed in the
+//! same moment, all values must, and everything else that was acknowledged before the last sync of the other disks.
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -9,6 +10,7 @@ use orbweb_members::quorum::Quorum;
 use orbweb_members::restart::{PeerReport, RecoveryStep, next_step};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Incarnation;
+use orbweb_slots::disk::SyncPolicy;
 use orbweb_wal::DataDirContents;
 
 use super::disks::{SYNC_DURATION_MS_MAX, SYNC_INTERVAL_MS};
@@ -115,8 +117,10 @@ impl World {
         }
         // The newest replicas must be synced, too. Nodes that sync before they acknowledge report a replica only after
         // the sync.
-        let sync_delay_ms =
-            if self.config.sync_before_ack { 0 } else { SYNC_INTERVAL_MS + SYNC_DURATION_MS_MAX };
+        let sync_delay_ms = match self.config.sync_policy {
+            SyncPolicy::Periodic => SYNC_INTERVAL_MS + SYNC_DURATION_MS_MAX,
+            SyncPolicy::BeforeAcknowledgement | SyncPolicy::BeforeCommit => 0,
+        };
         let delay_ms = sync_delay_ms + self.rng.random_range(0..500);
         self.schedule(SimEvent::PowerLoss(chosen, disk_fault as u8), delay_ms);
         Ok(())
@@ -127,11 +131,9 @@ impl World {
         let is = |one: DiskFault| one as u8 == disk_fault;
         self.log(format_args!("all nodes lose power; n{chosen} has disk fault {disk_fault}"));
         self.outcome.mark("blackout", 1);
-        if !self.config.sync_before_ack {
-            self.clients.unacknowledge_since(
-                self.now.saturating_sub(SYNC_INTERVAL_MS + SYNC_DURATION_MS_MAX),
-            );
-        }
+        self.excuse_unsynced(
+            [DiskFault::Wiped, DiskFault::Corrupted, DiskFault::Outdated].into_iter().any(is),
+        );
         let all: Vec<(Incarnation, usize)> =
             self.nodes.iter().map(|(node, n)| (*node, n.number)).collect();
         self.disks.logs.clear();
@@ -168,6 +170,29 @@ impl World {
         let delay_ms = self.rng.random_range(BLACKOUT_INTERVAL_MS) + RECOVERY_MS;
         self.schedule(SimEvent::Blackout, delay_ms);
         Ok(())
+    }
+
+    /// Tells the checkers what a power loss may take. `destroys_disk`: one disk loses synced data, too.
+    fn excuse_unsynced(&mut self, destroys_disk: bool) {
+        match self.config.sync_policy {
+            SyncPolicy::Periodic => {
+                let synced_at = self.now.saturating_sub(SYNC_INTERVAL_MS + SYNC_DURATION_MS_MAX);
+                self.clients.channels.record_unsynced_since(synced_at);
+                self.clients.unacknowledge_messages_since(synced_at);
+                self.clients.unacknowledge_values_since(synced_at);
+            }
+            SyncPolicy::BeforeAcknowledgement => {
+                let complete_at = |node: &Node| self.disks.complete_at.get(&node.number).copied();
+                let synced_at = self.nodes.values().map(complete_at).min().flatten().unwrap_or(0);
+                self.clients.channels.record_unsynced_since(synced_at);
+                if destroys_disk {
+                    self.clients.unacknowledge_messages_since(synced_at);
+                } else {
+                    self.outcome.mark("blackout without an excuse", 1);
+                }
+            }
+            SyncPolicy::BeforeCommit => {}
+        }
     }
 
     /// One node has lost power, whether it was running or still waiting for others.
@@ -265,8 +290,8 @@ impl World {
             durability::check_no_duplicates(&self.clients.channels)?;
             durability::check_loss_announced(streams, &self.clients.channels)?;
         }
-        // Without a sync before each acknowledgement, a client may have received something that was on no disk yet.
-        if self.config.sync_before_ack && !self.power.was_late {
+        // Without a sync before each commit, a client may have received something that was on no disk yet.
+        if self.config.sync_policy == SyncPolicy::BeforeCommit && !self.power.was_late {
             let unrecovered = self.clients.unrecovered;
             anyhow::ensure!(unrecovered == 0, "I14: {unrecovered} positions were not recovered");
         }

@@ -149,12 +149,16 @@ impl Clients {
         self.last_id
     }
 
-    /// Called with the time of the last disk sync when all nodes have lost power. Everything acknowledged since then
-    /// becomes unknown, and positions reached since then may be lost.
-    pub(crate) fn unacknowledge_since(&mut self, at: u64) {
+    /// Called with the time of the last disk sync when all nodes have lost power. The publications and changes of
+    /// users that were acknowledged since then become unknown.
+    pub(crate) fn unacknowledge_messages_since(&mut self, at: u64) {
         self.channels.unacknowledge_since(at);
         self.writes.unacknowledge_since(at);
         self.removals.unacknowledge_since(at);
+    }
+
+    /// The same for values and jobs.
+    pub(crate) fn unacknowledge_values_since(&mut self, at: u64) {
         self.persistent_values.acknowledged.retain(|_, acknowledged| *acknowledged < at);
         self.jobs.acknowledged.retain(|_, acknowledged| *acknowledged < at);
         let members = self.collections.values_mut().flat_map(|it| [&mut it.jobs, &mut it.users]);

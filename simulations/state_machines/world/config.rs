@@ -1,6 +1,7 @@
 //! The sizes and fault rates of a run, derived from its scenario and its seed.
 use std::ops::{Range, RangeInclusive};
 
+use orbweb_slots::disk::SyncPolicy;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -75,8 +76,9 @@ pub(crate) struct RunConfig {
     pub(crate) outbound_blocked_nodes: u8,
     /// Likewise, this many nodes permanently lose all inbound traffic.
     pub(crate) inbound_blocked_nodes: u8,
-    /// Whether nodes acknowledge only what is synced to disk, as with `data_sync = "0s"`.
-    pub(crate) sync_before_ack: bool,
+    /// What waits for a node's disk. In `blackouts`, nodes keep their disks. Elsewhere they have one only if something
+    /// waits for it, and a node that crashes returns with a new one.
+    pub(crate) sync_policy: SyncPolicy,
     /// Interval between two requests of the value workload, which replaces publications; 0 disables it.
     pub(crate) value_interval_ms: u64,
     /// The memory from which the values of a slot count as large; `None` = as in a real node.
@@ -159,7 +161,11 @@ impl RunConfig {
             // Drawn last, so that it does not change the other values of a seed.
             copies_vary: maybe_draw(0.4, 1..2) > 0,
             zones: if seed % 5 == 4 { 2 + (seed / 5 % 2) as usize } else { 0 },
-            sync_before_ack: maybe_draw(only_in(&[Scenario::Blackouts], 0.5), 1..2) > 0,
+            sync_policy: match maybe_draw(0.5, 1..3) {
+                0 => SyncPolicy::BeforeAcknowledgement,
+                1 if scenario == Scenario::Blackouts => SyncPolicy::BeforeCommit,
+                _ => SyncPolicy::Periodic,
+            },
             value_interval_ms: 0,
             large_slot_bytes: None,
             isolate_interval_ms: 0,

@@ -1,5 +1,4 @@
-//! The disks of simulated nodes: what is written to them, and when. In some runs, nodes acknowledge only what is
-//! synced.
+//! The disks of simulated nodes: what is written to them, and when. A power loss takes what isn't synced.
 use std::collections::BTreeMap;
 
 use rand::Rng;
@@ -8,6 +7,7 @@ use orbweb_delivery::event::Event;
 use orbweb_protocol::disk::{FORMAT, Members, SegmentHeader, WriteTime};
 use orbweb_protocol::ids::{Incarnation, NodeId};
 use orbweb_protocol::time::Millis;
+use orbweb_slots::disk::SyncPolicy;
 use orbweb_wal::DataDirContents;
 use orbweb_wal::{DiskLog, WriteError};
 
@@ -36,6 +36,12 @@ pub(super) struct Disks {
     pub(super) logs: BTreeMap<Incarnation, DiskLog<Disk>>,
     /// When each disk was last synced.
     pub(super) synced_at: BTreeMap<usize, u64>,
+    /// When the last write to each disk began, if it has succeeded. Its sync may be in progress.
+    written_at: BTreeMap<usize, u64>,
+    /// Until when each disk is known to have all that its node had.
+    pub(super) complete_at: BTreeMap<usize, u64>,
+    /// The cluster time of the last batch on each disk that other nodes may rely on.
+    relied_on_until_ms: BTreeMap<usize, u64>,
     /// Nodes with a sync in progress, and whether another write must follow it.
     pub(super) syncing: BTreeMap<Incarnation, bool>,
     /// The node whose disk is full.
@@ -58,8 +64,22 @@ fn segment_header(number: usize, slots: u16) -> SegmentHeader {
 }
 
 impl World {
+    /// Whether nodes keep their disks when they restart.
     pub(super) fn has_disks(&self) -> bool {
         self.config.scenario == Scenario::Blackouts
+    }
+
+    /// Gives a node an empty disk that it will lose when it stops, if the run lets anything wait for disks.
+    pub(super) fn attach_new_disk(
+        &mut self,
+        node: Incarnation,
+        number: usize,
+    ) -> anyhow::Result<()> {
+        if self.config.sync_policy == SyncPolicy::Periodic {
+            return Ok(());
+        }
+        self.disks.by_node.insert(number, Disk::default());
+        self.attach_disk(node, number, DataDirContents::default())
     }
 
     /// Attaches a disk to a starting node, and restores the data that was read from it.
@@ -72,12 +92,11 @@ impl World {
         let disk = self.disks.by_node.entry(number).or_default().clone();
         let log = DiskLog::new(disk, segment_header(number, self.config.slots), &contents)?;
         let recovered = contents.on_disk;
+        let has_durable_votes = self.config.majority && self.has_disks();
         let Some(started) = self.nodes.get_mut(&node) else { return Ok(()) };
         let mut ownership = started.machine.disk();
-        if self.config.sync_before_ack {
-            ownership.require_sync();
-        }
-        if self.config.majority {
+        ownership.set_sync_policy(self.config.sync_policy);
+        if has_durable_votes {
             ownership.require_synced_votes();
         }
         if let Some(votes) = &recovered.votes {
@@ -120,6 +139,7 @@ impl World {
         let mut members =
             Members { last_known: present, stable: stable.collect(), ..Members::default() };
         let time = WriteTime { cluster_time_ms: self.power.uptime_ms(self.now), unix_ms: self.now };
+        let is_checked = self.disk_checks_enabled && self.has_disks();
         let Some(writer) = self.nodes.get_mut(&node) else { return Ok(()) };
         let Some(log) = self.disks.logs.get_mut(&node) else { return Ok(()) };
         if self.disks.syncing.contains_key(&node) {
@@ -128,6 +148,7 @@ impl World {
         let number = writer.number;
         self.disks.by_node[&number].complete_sync();
         self.disks.synced_at.insert(number, self.now);
+        self.disks.complete_at.extend(self.disks.written_at.remove_entry(&number));
         self.disks.syncs += 1;
         if let Some(membership) = writer.membership.written.take() {
             writer.membership.quorum.record_saved(membership);
@@ -138,8 +159,8 @@ impl World {
         if self.disks.syncs.is_multiple_of(COMPACT_EVERY) && self.disk_checks_enabled {
             ownership.compact(log.force_compaction());
         }
-        let fails = self.config.sync_before_ack
-            && self.disk_checks_enabled
+        let fails = self.config.sync_policy != SyncPolicy::Periodic
+            && is_checked
             && self.disks.full != Some(number)
             && self.rng.random_ratio(1, FAILS_EVERY);
         self.disks.by_node[&number].set_fault(fails.then_some(Fault::BrokenOnce));
@@ -149,7 +170,15 @@ impl World {
             let batch = ownership.take_batch(Millis(self.now), &log.priority_slots());
             let (more, batch_info) = (batch.has_more, (batch.number, batch.has_waiters));
             log.set_large_slots(&batch.large_slots);
-            if let Err(WriteError { slots, .. }) = log.write(batch.into_records(), time, &members) {
+            let is_relied_on = batch.is_relied_on;
+            let written = match is_relied_on {
+                true => log.write(batch.into_records(), time, &members),
+                false => log.write_unlisted(batch.into_records(), time, &members),
+            };
+            if is_relied_on && written.is_ok() {
+                self.disks.relied_on_until_ms.insert(number, time.cluster_time_ms);
+            }
+            if let Err(WriteError { slots, .. }) = written {
                 self.outcome.mark(if fails { "failed sync" } else { "full disk" }, 1);
                 ownership.record_write_failure(batch_info.0, slots);
                 is_written = false;
@@ -161,8 +190,11 @@ impl World {
                 break;
             }
         }
+        if is_written {
+            self.disks.written_at.insert(number, self.now);
+        }
         let is_healthy = is_written && self.disks.full != Some(number);
-        if self.disks.syncs.is_multiple_of(REREAD_EVERY) && is_healthy && self.disk_checks_enabled {
+        if self.disks.syncs.is_multiple_of(REREAD_EVERY) && is_healthy && is_checked {
             let DataDirContents { on_disk: recovered, corrupt: damaged, .. } =
                 DataDirContents::read(&self.disks.by_node[&number])?;
             anyhow::ensure!(
@@ -210,7 +242,11 @@ impl World {
             true => disk.flip_bit(&mut self.rng),
             false => disk.cut_file(&mut self.rng),
         }
-        disks::check_damaged(&synced, &DataDirContents::read(disk)?.on_disk)
+        let relied_on_until_ms = self.disks.relied_on_until_ms.get(&number).copied().unwrap_or(0);
+        disks::check_damaged(
+            synced.cluster_time_ms.min(relied_on_until_ms),
+            &DataDirContents::read(disk)?.on_disk,
+        )
     }
 
     /// Boots a node from a copy of the disk of a running one.

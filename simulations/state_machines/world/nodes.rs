@@ -139,7 +139,10 @@ impl World {
             stall: StallDetector::new(GOSSIP_INTERVAL_MS),
         };
         self.nodes.insert(node, new);
-        recovered.map_or(Ok(()), |recovered| self.attach_disk(node, number, recovered))?;
+        match recovered {
+            Some(recovered) => self.attach_disk(node, number, recovered)?,
+            None => self.attach_new_disk(node, number)?,
+        }
         self.last_change = self.now;
         self.schedule(SimEvent::Tick(node), 1);
         if !first {

@@ -1,6 +1,6 @@
 //! Repeated cluster-wide power losses, with problems on `copies` - 1 disks. These disks fail while the other nodes
-//! serve, are damaged while their machines are off, or return late. Nodes acknowledge only synced writes, so nothing
-//! may be lost.
+//! serve, are damaged while their machines are off, or return late. Nothing that was acknowledged may
+//! be lost.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -9,7 +9,6 @@ use rand::Rng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use tokio::time::{Instant, sleep};
 
-use super::kill_owner::check_positions_recovered;
 use crate::harness::setup::node_name;
 use crate::whole_nodes::Cluster;
 use crate::whole_nodes::disks::DiskDamage;
@@ -24,6 +23,8 @@ const READY_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long these nodes must then serve without refusing a publication.
 const SERVING_DURATION: Duration = Duration::from_secs(3);
+/// Within this time, all healthy replicas have a publication on their disks.
+const BACKGROUND_SYNC: Duration = Duration::from_millis(130);
 /// How long a late node stays off beyond `data_wait`.
 const EXTRA_DOWNTIME: Duration = Duration::from_secs(10);
 
@@ -33,7 +34,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     damage_disks(cluster).await?;
     restart_late(cluster).await?;
     cluster.quiesce().await?;
-    check_positions_recovered(cluster)
+    cluster.check_durability().await
 }
 
 /// Picks `copies` - 1 random nodes.
@@ -135,7 +136,13 @@ async fn damage_disks(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.back_up_disks();
     run_traffic(cluster).await;
     let damaged = pick_victims(cluster);
-    let nodes = lose_power(cluster).await?;
+    let nodes = cluster.running();
+    if cluster.setup.data_sync.is_none() {
+        // By default, only one disk has what was acknowledged in the last moment. So these machines fail first.
+        damaged.iter().try_for_each(|node| cluster.kill(*node))?;
+        sleep(BACKGROUND_SYNC).await;
+    }
+    lose_power(cluster).await?;
     for node in damaged {
         let damage = *DiskDamage::ALL.choose(&mut cluster.rng).expect("the list is not empty");
         cluster.damage_disk(node, damage);

@@ -1,4 +1,4 @@
-//! Cluster-wide outages. Each node has its own disk, and acknowledges only synced writes.
+//! Cluster-wide outages. Each node has its own disk, and nothing that was acknowledged may be lost.
 //!
 //! 1. All nodes are stopped at about the same time and restarted later, as with `docker compose down` and `up`.
 //! 2. All nodes lose power at once, and restart.
@@ -13,7 +13,6 @@ use rand::Rng;
 use rand::seq::SliceRandom as _;
 use tokio::time::sleep;
 
-use super::kill_owner::check_positions_recovered;
 use crate::harness::conditions::Direction;
 use crate::harness::setup::node_name;
 use crate::whole_nodes::Cluster;
@@ -62,7 +61,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     stop_in_turn(cluster).await?;
     restart_with_one_isolated(cluster).await?;
     cluster.quiesce().await?;
-    check_positions_recovered(cluster)
+    cluster.check_durability().await
 }
 
 /// Drains nodes one at a time until `copies` nodes remain, then kills those. When all restart, the disk of each drained

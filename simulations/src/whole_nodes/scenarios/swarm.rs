@@ -46,10 +46,14 @@ pub(super) async fn run(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<()
         drain_extra_nodes(cluster).await?;
     }
     cluster.quiesce().await?;
-    if !plan.may_partition(cluster.setup.nodes) {
-        let gaps = cluster.history.borrow().gaps();
-        ensure!(gaps == 0, "I1: {gaps} gaps were announced");
+    if plan.may_partition(cluster.setup.nodes) {
+        return Ok(());
+    } else if plan.rounds().iter().any(|round| loses_power(round)) {
+        return cluster.check_durability().await;
     }
+
+    let gaps = cluster.history.borrow().gaps();
+    ensure!(gaps == 0, "I1: {gaps} gaps were announced");
     Ok(())
 }
 

@@ -17,6 +17,7 @@ use crate::world::membership::{State, cluster_state};
 use crate::world::observer::SlotObservation;
 use crate::world::partitions::Sides;
 use crate::world::{SLOW_TICK_MS, SLOW_TICKS_AFTER_MS, SimEvent, World};
+use orbweb_slots::disk::SyncPolicy;
 use simulator::disk::Disk;
 use simulator::linearizable::ValueHistory;
 use simulator::timeline::Timeline;
@@ -499,7 +500,11 @@ impl RunConfig {
             one_seed,
             early_reports,
             replica_wait_ms,
-            sync_before_ack: disks,
+            sync_policy: if disks {
+                SyncPolicy::BeforeAcknowledgement
+            } else {
+                SyncPolicy::Periodic
+            },
             partitions: true,
             slots: 1,
             copies: 2,
