@@ -1,14 +1,15 @@
 """Measures the cost of persistence; run by `tests/bench/measure disk`.
 
-It reports CPU, latency and bytes written per acknowledged publication: without `data_dir`, and with a `data_sync`
-of 100 ms and 0 s. Then it measures the startup time of a cluster with many publications on disk.
+It reports the CPU, the bytes written, and the times until the delivery and the acknowledgement of a publication with
+history: without a disk, by default, and with a `data_sync` of 100 ms and 0 s. Then it measures the startup time of a
+cluster with many publications on disk.
 
 With `--nats`, JetStream runs the same workload, interleaved with Orbweb. The option names a nats-server binary;
-`tests/bench/peers/setup` installs one. Its streams are stored in memory, in files that are synced every 100 ms, and
-in files that are synced on every write.
+`tests/bench/peers/setup` installs one. Its streams are stored in memory, in files that are synced on every write, and
+in files that are synced every 100 ms. Its subscriber is a plain one, which waits for no replica.
 
-Three nodes. One client publishes through the first, and another receives from the third. For both systems, the
-clients are written in Python without an SDK, and share this machine's cores.
+Three nodes. Clients publish through the first, each to its own channel, and one client receives all of that from the
+third. For both systems, the clients are written in Python without an SDK, and share this machine's cores.
 """
 
 import argparse
@@ -32,13 +33,17 @@ from harness.jetstream import NatsConnection, jetstream
 from harness.light_clients import HANDSHAKE
 
 NODES = 3
-# The payload of each publication: a JSON string.
-DATA = json.dumps("x" * 126)
-# Orbweb's settings, and JetStream's storage type and sync interval.
+DATA_BYTES = 128
+# Finds a payload, and its number.
+PAYLOAD = re.compile(rb'"(\d{8})x')
+# Half of what a connection may send.
+RATE_OF_PUBLISHER = 500
+# The setting of Orbweb, and JetStream's storage type and sync interval if it has such a mode.
 MODES = {
-    "in memory": ([], ("memory", "100ms")),
-    "synced every 100 ms": (["data_sync=100ms"], ("file", "100ms")),
-    "acknowledged when synced": (["data_sync=0s"], ("file", "always")),
+    "none": (None, ("memory", "100ms")),
+    "default": ("", ("file", "always")),
+    "100ms": ("data_sync=100ms", ("file", "100ms")),
+    "0s": ("data_sync=0s", None),
 }
 # The publisher isn't subscribed, and the clients don't respond to pings.
 SETTINGS = ("client.ping_interval=10m", "namespaces.long.allow_publish_for_client=true")
@@ -49,17 +54,25 @@ TIMEOUT_S = 60
 READY_S = 300
 
 
+Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
 @dataclasses.dataclass
 class System:
-    """A running system under test, and its two clients."""
+    """A running system under test, and its clients."""
 
     pids: list[int]
-    writer: asyncio.StreamWriter
-    reader: asyncio.StreamReader
-    # The encoded publish command, and the pattern of an acknowledgement. Both contain a sequence number.
-    publication: Callable[[int], bytes]
+    publishers: list[Connection]
+    # Encodes the command with which a publisher sends the publication with a number.
+    publication: Callable[[int, int], bytes]
+    # Finds an acknowledgement, and the number of its publication.
     acknowledged: re.Pattern[bytes]
     receiver: asyncio.StreamReader
+
+
+def payload(number: int) -> str:
+    """A JSON string that starts with the number."""
+    return f'"{number:08}'.ljust(DATA_BYTES - 1, "x") + '"'
 
 
 def masked(text: str) -> bytes:
@@ -69,8 +82,8 @@ def masked(text: str) -> bytes:
     return b"\x81" + size + bytes(4) + data
 
 
-async def dial(c: Cluster, number: int, channel: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """A client of Orbweb that is subscribed to the channel."""
+async def dial(c: Cluster, number: int, channels: list[str]) -> Connection:
+    """A client of Orbweb that is subscribed to the channels."""
     node = c[number]
     reader, writer = await asyncio.open_connection(node.host, node.port)
     head = HANDSHAKE.format(query="", host=f"{node.host}:{node.port}", headers="Connection: Upgrade\r\n")
@@ -78,72 +91,76 @@ async def dial(c: Cluster, number: int, channel: str) -> tuple[asyncio.StreamRea
     await reader.readuntil(b"\r\n\r\n")
     writer.write(masked(json.dumps({"id": 1, "connect": {"token": token(f"user-{number}")}})))
     await reader.readuntil(b'"connect":{')
-    if channel:
+    for channel in channels:
         writer.write(masked(json.dumps({"id": 2, "subscribe": {"channel": channel}})))
         await reader.readuntil(b'"subscribe":{')
     return reader, writer
 
 
 @contextlib.asynccontextmanager
-async def nodes(copies: int, settings: list[str]) -> AsyncIterator[Cluster]:
-    """A cluster of Orbweb, with a disk for each node if there are settings for it."""
-    async with cluster(NODES, start=False, peers=True, disk=bool(settings), more=f"copies = {copies}\n") as c:
+async def nodes(copies: int, setting: str | None) -> AsyncIterator[Cluster]:
+    """A cluster of Orbweb. With `None`, its nodes have no disks."""
+    async with cluster(NODES, start=False, peers=True, disk=setting is not None, more=f"copies = {copies}\n") as c:
         for node in c:
-            for setting in [*SETTINGS, *settings]:
-                node.args += ["--set", setting]
+            for each in filter(None, [*SETTINGS, setting]):
+                node.args += ["--set", each]
             node.launch()
         await c.wait_healthy()
         yield c
 
 
 @contextlib.asynccontextmanager
-async def orbweb(copies: int, settings: list[str]) -> AsyncIterator[System]:
-    async with nodes(copies, settings) as c:
-        channel = await c.key(c[1], "long:")
-        reader, writer = await dial(c, 0, "")
-        receiver, other = await dial(c, 2, channel)
+async def orbweb(copies: int, publishers: int, setting: str | None) -> AsyncIterator[System]:
+    async with nodes(copies, setting) as c:
+        # A single channel belongs to the node that has no client.
+        channels = [await c.key(c[1], "long:"), *(f"long:other-{number}" for number in range(1, publishers))]
+        connections = [await dial(c, 0, []) for _ in channels]
+        receiver, other = await dial(c, 2, channels)
 
-        def publication(number: int) -> bytes:
-            return masked(f'{{"id":{number + 10},"publish":{{"channel":"{channel}","data":{DATA}}}}}')
+        def publication(publisher: int, number: int) -> bytes:
+            command = f'{{"channel":"{channels[publisher]}","data":{payload(number)}}}'
+            return masked(f'{{"id":1{number:08},"publish":{command}}}')
 
-        response = re.compile(rb'"id":\d+,"publish":')
-        yield System([node.pid for node in c], writer, reader, publication, response, receiver)
-        writer.close()
-        other.close()
+        response = re.compile(rb'"id":1(\d{8}),"publish":')
+        yield System([node.pid for node in c], connections, publication, response, receiver)
+        for _, writer in [*connections, (receiver, other)]:
+            writer.close()
 
 
 @contextlib.asynccontextmanager
-async def nats(program: pathlib.Path, copies: int, storage: str, sync: str) -> AsyncIterator[System]:
+async def nats(program: pathlib.Path, copies: int, publishers: int, storage: str, sync: str) -> AsyncIterator[System]:
     async with jetstream(program, NODES, copies, storage, sync) as (ports, pids):
-        publisher, receiver = await NatsConnection.dial(ports[0]), await NatsConnection.dial(ports[2])
-        await publisher.subscribe("done.*")
+        connections = [await NatsConnection.dial(ports[0]) for _ in range(publishers)]
+        for publisher, connection in enumerate(connections):
+            await connection.subscribe(f"done.{publisher}.*")
+        receiver = await NatsConnection.dial(ports[2])
         await receiver.subscribe("room.*")
 
-        def publication(number: int) -> bytes:
-            return f"PUB room.1 done.{number} {len(DATA)}\r\n{DATA}\r\n".encode()
+        def publication(publisher: int, number: int) -> bytes:
+            return f"PUB room.{publisher} done.{publisher}.{number:08} {DATA_BYTES}\r\n{payload(number)}\r\n".encode()
 
-        response = re.compile(rb'"seq":\s*\d+')
-        yield System(pids, publisher.writer, publisher.reader, publication, response, receiver.reader)
-        publisher.writer.close()
-        receiver.writer.close()
+        response = re.compile(rb'\.(\d{8}) 1 \d+\r\n\{"stream"')
+        yield System(pids, [(it.reader, it.writer) for it in connections], publication, response, receiver.reader)
+        for connection in [*connections, receiver]:
+            connection.writer.close()
 
 
-async def count(
-    reader: asyncio.StreamReader, what: re.Pattern[bytes], wanted: int, on_match: Callable[[], Any]
-) -> None:
-    """Calls `on_match` for each match, until there have been `wanted` matches."""
+async def latencies(reader: asyncio.StreamReader, what: re.Pattern[bytes], wanted: int, sent: list[float]) -> list[float]:
+    """Reads this many matches. Returns for each the microseconds since its publication was sent."""
+    found: list[float] = []
     rest = b""
-    while wanted:
-        part = await reader.read(65536)
+    while len(found) < wanted:
+        part = await reader.read(1 << 18)
         assert part, "the server has closed the connection"
+        now = time.monotonic()
         rest += part
         end = 0
         for match in what.finditer(rest):
             end = match.end()
-            wanted -= 1
-            on_match()
+            found.append((now - sent[int(match[1])]) * 1e6)
         # The buffer may end with the beginning of another match.
         rest = rest[max(end, len(rest) - 64) :]
+    return found
 
 
 def cpu_seconds(pids: list[int]) -> float:
@@ -166,40 +183,43 @@ async def publish(system: System, rate: int, seconds: int, idle_s: int) -> dict[
     await asyncio.sleep(idle_s)
     idle = (cpu_seconds(system.pids) - before) / idle_s
     sent: list[float] = []
-    taken: list[float] = []
+    total, publishers = rate * seconds, len(system.publishers)
 
     async def send() -> None:
         started = time.monotonic()
-        for number in range(rate * seconds):
-            if (early := started + number / rate - time.monotonic()) > 0:
+        for number in range(total):
+            if (early := started + number / rate - time.monotonic()) > 0 or number % publishers == 0:
                 await asyncio.sleep(early)
             sent.append(time.monotonic())
-            system.writer.write(system.publication(number))
-
-    def answered() -> None:
-        taken.append((time.monotonic() - sent[len(taken)]) * 1e6)
+            _, writer = system.publishers[number % publishers]
+            writer.write(system.publication(number % publishers, number))
 
     before, written, started = cpu_seconds(system.pids), written_bytes(system.pids), time.monotonic()
-    total = rate * seconds
-    async with asyncio.timeout(seconds + TIMEOUT_S):
-        await asyncio.gather(
-            send(),
-            count(system.reader, system.acknowledged, total, answered),
-            count(system.receiver, re.compile(re.escape(DATA).encode()), total, lambda: None),
-        )
+    async with asyncio.timeout(seconds + TIMEOUT_S), asyncio.TaskGroup() as tasks:
+        tasks.create_task(send())
+        delivered = tasks.create_task(latencies(system.receiver, PAYLOAD, total, sent))
+        acknowledged = [
+            tasks.create_task(latencies(reader, system.acknowledged, len(range(first, total, publishers)), sent))
+            for first, (reader, _) in enumerate(system.publishers)
+        ]
+
     used = cpu_seconds(system.pids) - before - idle * (time.monotonic() - started)
+    shares = {"p50": 0.5, "p99": 0.99, "max": 1.0}
     return {
-        "acknowledge_us": percentiles(taken, 1, p50=0.5, p99=0.99, max=1.0),
+        "deliver_us": percentiles(delivered.result(), 1, **shares),
+        "acknowledge_us": percentiles([it for task in acknowledged for it in task.result()], 1, **shares),
         "cpu_us": round(used * 1e6 / total, 1),
-        "written": round((written_bytes(system.pids) - written) / total / len(DATA), 1),
+        "written": round((written_bytes(system.pids) - written) / total / DATA_BYTES, 1),
     }
 
 
 def median(runs: list[dict[str, Any]]) -> dict[str, Any]:
     """The median of each metric."""
-    latencies = [run["acknowledge_us"] for run in runs]
     return {
-        "acknowledge_us": {name: statistics.median(it[name] for it in latencies) for name in latencies[0]},
+        **{
+            name: {share: statistics.median(run[name][share] for run in runs) for share in runs[0][name]}
+            for name in ("deliver_us", "acknowledge_us")
+        },
         **{name: statistics.median(run[name] for run in runs) for name in ("cpu_us", "written")},
         "runs": runs,
     }
@@ -208,7 +228,7 @@ def median(runs: list[dict[str, Any]]) -> dict[str, Any]:
 async def fill(c: Cluster, publications: int) -> int:
     """Fills `long:` channels with at least `publications` publications, the same number in each. Returns the total."""
     channels = [f"long:{number}" for number in range(CHANNELS)]
-    command = {"broadcast": {"channels": channels, "data": json.loads(DATA)}}
+    command = {"broadcast": {"channels": channels, "data": json.loads(payload(0))}}
     left = rounds = -(-publications // CHANNELS)
 
     async def caller(session: aiohttp.ClientSession) -> None:
@@ -238,12 +258,10 @@ async def stored(c: Cluster) -> int:
 async def start(copies: int, publications: int) -> dict[str, Any]:
     """The time from starting all processes until all are ready, after a graceful shutdown and after a full-cluster
     crash."""
-    async with nodes(copies, ["data_sync=100ms"]) as c:
+    async with nodes(copies, "") as c:
         count = await fill(c, publications)
         found: dict[str, Any] = {"publications": count}
         for mode, how in (("stopped", signal.SIGTERM), ("killed", signal.SIGKILL)):
-            # Nodes sync the last publications within this time.
-            await asyncio.sleep(1)
             ending = [node.process for node in c]
             for process in ending:
                 process.send_signal(how)
@@ -263,11 +281,13 @@ async def start(copies: int, publications: int) -> dict[str, Any]:
 async def measure(options: argparse.Namespace) -> dict[str, Any]:
     found: dict[str, Any] = {"machine": machine(), "rate": options.rate, "copies": options.copies}
     runs: dict[str, dict[str, list]] = {}
+    publishers = -(-options.rate // RATE_OF_PUBLISHER)
     for _ in range(options.rounds):
-        for mode, (settings, stored) in MODES.items():
-            systems = {"Orbweb": orbweb(options.copies, settings)}
-            if options.nats:
-                systems["JetStream"] = nats(options.nats, options.copies, *stored)
+        for mode in options.modes:
+            setting, stored = MODES[mode]
+            systems = {"Orbweb": orbweb(options.copies, publishers, setting)}
+            if options.nats and stored:
+                systems["JetStream"] = nats(options.nats, options.copies, publishers, *stored)
             for name, system in systems.items():
                 async with system as running:
                     run = await publish(running, options.rate, options.seconds, options.idle)
@@ -280,9 +300,9 @@ async def measure(options: argparse.Namespace) -> dict[str, Any]:
 
 def rows_of(found: dict[str, Any]) -> list[tuple[str, str]]:
     rows = []
-    for mode in MODES:
-        for name, modes in found["systems"].items():
-            part = modes[mode]
+    for name, modes in found["systems"].items():
+        for mode, part in modes.items():
+            rows.append((f"{name}, {mode}: publish → deliver", format_latencies(part["deliver_us"])))
             rows.append((f"{name}, {mode}: publish → acknowledge", format_latencies(part["acknowledge_us"])))
             rows.append((f"{name}, {mode}: CPU of all nodes", f"{part['cpu_us']} µs"))
             rows.append((f"{name}, {mode}: bytes written for each published", f"{part['written']}"))
@@ -297,7 +317,7 @@ def main() -> None:
     arguments = add_int_options(
         parser(__doc__, "disk"),
         {
-            "rate": (1000, "publications a second, 1000 at most: a connection may send no more"),
+            "rate": (1000, "publications a second"),
             "seconds": (8, "how long each run lasts"),
             "rounds": (3, "runs of each kind"),
             "idle": (3, "seconds in which nothing happens, before each run"),
@@ -308,6 +328,7 @@ def main() -> None:
             ),
         },
     )
+    arguments.add_argument("--modes", nargs="+", choices=MODES, default=list(MODES), help="the disk modes [all]")
     arguments.add_argument("--nats", type=pathlib.Path, help="also measure JetStream, of this nats-server")
     options = arguments.parse_args()
     found = asyncio.run(measure(options))

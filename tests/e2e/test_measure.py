@@ -71,11 +71,15 @@ RUNS = {
     "disk --seconds 1 --rounds 1 --rate 200 --idle 1 --publications 500": [
         *(
             (f"Orbweb, {mode}: {figure}", value)
-            for mode in ("in memory", "synced every 100 ms", "acknowledged when synced")
-            for figure, value in (("publish → acknowledge", LATENCIES), ("CPU of all nodes", r"-?[\d.]+ µs"))
+            for mode in ("none", "default", "100ms", "0s")
+            for figure, value in (
+                ("publish → deliver", LATENCIES),
+                ("publish → acknowledge", LATENCIES),
+                ("CPU of all nodes", r"-?[\d.]+ µs"),
+            )
         ),
-        ("Orbweb, in memory: bytes written for each published", r"0\.0"),
-        ("Orbweb, acknowledged when synced: bytes written for each published", r"[1-9][\d.]*"),
+        ("Orbweb, none: bytes written for each published", r"0\.0"),
+        ("Orbweb, default: bytes written for each published", r"[1-9][\d.]*"),
         *(
             (f"start with 500 publications after nodes were {mode}", r"[\d.]+ s, from \d+ MB on all disks")
             for mode in ("stopped", "killed")
