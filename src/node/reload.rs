@@ -152,7 +152,7 @@ impl Reloader {
         node.ports.apply_settings(PortSettings::from_config(next));
         node.self_check.update_config(next);
         let api = node.backends.api.load().reconfigured(next, hooks);
-        node.gateway.set_routes(routes(next, &api));
+        node.gateway.set_routes(routes(next, &self.initial, &api));
         node.backends.api.store(api);
         Ok(())
     }

@@ -1,4 +1,6 @@
 //! Assigns the HTTP routes to the client listener and the admin listener, at startup and after a reload.
+mod private;
+
 use std::sync::Arc;
 
 use axum::extract::Request;
@@ -12,10 +14,10 @@ use orbweb_gateway::{ClientAddress, Routes};
 use orbweb_hooks::webhooks::LocalEvents;
 use orbweb_pusher::{self as pusher, Apps};
 
-/// Returns the HTTP routes of an API, for the gateway.
-pub(super) fn routes(config: &Config, api: &Arc<Api>) -> Routes {
+/// Returns the HTTP routes of an API, for the gateway. The listeners keep the addresses in `initial` until a restart.
+pub(super) fn routes(config: &Config, initial: &Config, api: &Arc<Api>) -> Routes {
     let admin_ui = page_router(api.clone()).layer(map_request(set_caller_address));
-    let admin = admin_router(api.clone()).merge(admin_ui);
+    let admin = private::restrict(admin_router(api.clone()).merge(admin_ui), initial);
     let clients = client_router(api.clone());
     let apps = Apps::new(pusher_apps(config, &LocalEvents::default()), &config.pusher.path_prefix);
     let pusher_routes = apps.map(|apps| pusher::routes(apps, api.clone()));

@@ -483,7 +483,7 @@ fn start_gateway<L: Listener>(
     Ok(Gateway::start(
         GatewayConfig { memory, tracer, timer, ..base_config },
         listeners,
-        routes(config, &backends.api.load_full()),
+        routes(config, config, &backends.api.load_full()),
         shared.engine.clone(),
         forwarder.clone(),
         mailboxes,
