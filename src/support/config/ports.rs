@@ -15,7 +15,7 @@ use super::value::{Raw, SettingValue};
 use orbweb_protocol::time::REQUEST_TIMEOUT_MS_MAX;
 
 /// Minimum password length for a port that other machines can reach. They can try very many passwords per second.
-const PASSWORD_BYTES_MIN: usize = 16;
+pub(super) const PASSWORD_BYTES_MIN: usize = 16;
 const CONNECTIONS_ALLOWED: &str = "a whole number from 1";
 
 orbweb_protocol::named_enum! {

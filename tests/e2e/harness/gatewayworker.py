@@ -14,7 +14,7 @@ from .cluster import Cluster, cluster
 from .node import free_port
 from .waiting import DEADLINE_S
 
-SECRET = "s3cret"
+SECRET = "s3cret-of-the-workers"
 
 # Commands and events.
 SEND_TO_ONE, SEND_TO_UID, SEND_TO_GROUP = 5, 14, 22

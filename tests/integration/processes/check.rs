@@ -67,7 +67,8 @@ fn the_check_finds_unusable_unix_socket_paths() -> Result<()> {
 fn the_check_finds_unusable_tcp_addresses() -> Result<()> {
     // 198.51.100.0/24 is reserved for documentation, so no machine has it.
     let foreign = "this machine doesn't have the address 198.51.100.1";
-    let gateway = "gatewayworker.listen = '127.0.0.1:8282'\n";
+    let gateway =
+        "gatewayworker.listen = '127.0.0.1:8282'\ngatewayworker.secret = '0123456789abcdef'\n";
     for (settings, expected) in [
         ("gatewayworker.listen = '198.51.100.1:8282'".to_owned(), foreign),
         (format!("{gateway}gatewayworker.workers_listen = '198.51.100.1:1236'"), foreign),

@@ -1,4 +1,5 @@
-//! Validates the Redis and Workerman ports: their addresses, their passwords and the shared namespace.
+//! Validates the ports for application processes: their addresses, their passwords and the shared namespace.
+use crate::ports::PASSWORD_BYTES_MIN;
 use crate::{Config, GatewayWorkerConfig, PortAddress, PortProtocol, PortsConfig};
 
 impl Config {
@@ -12,6 +13,7 @@ impl Config {
             ));
         }
         problems.extend(redis.exposure_error(redis.listen.as_ref()));
+        problems.extend(self.workers_exposure_error());
         if redis.tls.cert.is_some() != redis.tls.key.is_some() {
             problems.push(
                 "`redis.tls.cert` and `redis.tls.key` require each other: set both or neither"
@@ -52,6 +54,17 @@ impl Config {
             taken.push((key, address.clone()));
         }
     }
+
+    /// The rule of the Redis port: an address that others can reach needs a secret that they can't guess.
+    fn workers_exposure_error(&self) -> Option<String> {
+        let GatewayWorkerConfig { listen, workers_listen, secret, .. } = &self.gatewayworker;
+        let is_public = listen.is_some() && PortAddress::Tcp(*workers_listen).is_public();
+        let is_strong = secret.as_ref().is_some_and(|it| it.expose().len() >= PASSWORD_BYTES_MIN);
+
+        (is_public && !is_strong).then(|| format!(
+            "`gatewayworker.workers_listen` is {workers_listen}, where anyone who can reach it could read all sessions and write to all clients: set `gatewayworker.secret` to at least {PASSWORD_BYTES_MIN} characters from `orbweb secret`, and `secretKey` in your workers and GatewayClient to the same; or listen on 127.0.0.1"
+        ))
+    }
 }
 
 #[cfg(test)]
@@ -85,6 +98,20 @@ mod tests {
             assert!(conflicts(&[public]).contains("`workerman.listen_anywhere`"));
             assert_eq!(conflicts(&[public, ("workerman.listen_anywhere", "true")]), "");
         }
+    }
+
+    #[test]
+    fn a_public_port_for_workers_needs_a_long_secret() {
+        let (clients, secret) = (("gatewayworker.listen", "0.0.0.0:8282"), "gatewayworker.secret");
+        for address in ["0.0.0.0:1236", "10.0.0.1:1236", "[::]:1236"] {
+            let workers = ("gatewayworker.workers_listen", address);
+            assert!(conflicts(&[clients, workers]).contains("set `gatewayworker.secret`"));
+            assert!(conflicts(&[clients, workers, (secret, "")]).contains("at least 16"));
+            assert!(conflicts(&[clients, workers, (secret, "short")]).contains("at least 16"));
+            assert_eq!(conflicts(&[clients, workers, (secret, "0123456789abcdef")]), "");
+            assert_eq!(conflicts(&[workers]), "", "the port is closed");
+        }
+        assert_eq!(conflicts(&[clients]), "", "the default is on loopback");
     }
 
     #[test]
