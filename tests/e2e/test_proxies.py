@@ -96,6 +96,9 @@ async def test_clients_and_backends_hardly_notice_that_nodes_die_and_restart() -
         await c[1].start()
         # The load balancer may fail calls when a node dies. A draining node gives it time to notice.
         fronts[-1].forget()
+        for each in fronts:
+            assert len(each.failed) <= 1, f"only the call that the node had received may fail: {each}"
+            each.failed.clear()
         for node in c:
             node.terminate()
             assert await node.exit_code(within=40) == 0
@@ -177,6 +180,27 @@ async def test_pusher_clients_and_backends_pass(name: str) -> None:
                 async with session.post(base + path, data=body, ssl=tls_context) as response:
                     assert response.status == 200, base
                 assert (await page.receive())["data"] == base
+
+
+@pytest.mark.parametrize("name", ["nginx", "haproxy"])
+async def test_a_call_that_a_node_has_received_is_not_repeated(name: str) -> None:
+    calls = 0
+
+    async def die_during_calls(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        nonlocal calls
+        with contextlib.closing(writer), contextlib.suppress(OSError, EOFError):
+            if (await reader.readuntil(b"\r\n\r\n")).startswith(b"GET /readyz"):
+                writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+            else:
+                await reader.readuntil(b"{}")
+                calls += 1
+
+    async with cluster(3, start=False) as c, contextlib.AsyncExitStack() as stack:
+        for node in c:
+            stack.callback((await asyncio.start_server(die_during_calls, node.host, node.port)).close)
+        proxy = await stack.enter_async_context(proxied(name, c))
+        async with aiohttp.request("POST", f"{proxy.http}/api/publish", data=b"{}") as response:
+            assert (response.status, calls) == (502, 1)
 
 
 async def test_haproxy_runs_its_health_checks_on_the_admin_port() -> None:

@@ -82,8 +82,7 @@ def haproxy(proxy: Proxy) -> dict[str, str]:
 
 
 def balancer(proxy: Proxy) -> dict[str, str]:
-    repeats = "retry-on conn-failure empty-response"
-    return {**haproxy(proxy), "retries 3": "retries 0", repeats: "retry-on none"}
+    return {**haproxy(proxy), "retries 3": "retries 0", "retry-on conn-failure": "retry-on none"}
 
 
 def caddy(proxy: Proxy) -> dict[str, str]:
