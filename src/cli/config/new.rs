@@ -25,7 +25,7 @@ pub(in crate::cli) struct NewFlags {
     /// The kinds of application to serve, separated by commas
     #[arg(long = "for", value_name = "KIND", value_delimiter = ',', default_value = "chat")]
     applications: Vec<Application>,
-    /// The private addresses of all machines, separated by commas; sets up TLS, persistence and a majority quorum
+    /// The private addresses of all machines, separated by commas; sets up TLS and a majority quorum, and grants clients nothing
     #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
     production: Vec<HostPort>,
 }
@@ -78,8 +78,22 @@ fn template(flags: &NewFlags) -> Result<String, ConfigError> {
     }
     text += include_str!("templates/api.toml");
     let applications: BTreeSet<Application> = flags.applications.iter().copied().collect();
-    text.extend(applications.into_iter().map(Application::template));
+    for application in applications {
+        text += application.template();
+        if application == Application::Chat {
+            text += &chat_permissions(flags);
+        }
+    }
     Ok(text)
+}
+
+/// A trial needs no backend. In production, the lines are commented out, so that the file grants nothing.
+fn chat_permissions(flags: &NewFlags) -> String {
+    let open = include_str!("templates/chat_open.toml");
+    match flags.production.is_empty() {
+        true => open.to_owned(),
+        false => open.replace("\nallow_", "\n# allow_"),
+    }
 }
 
 fn production_settings(nodes: &[HostPort]) -> Result<String, ConfigError> {

@@ -92,6 +92,17 @@ fn a_file_for_production_has_a_majority_quorum_from_three_nodes() {
 }
 
 #[test]
+fn only_the_file_for_a_trial_lets_every_user_into_its_channels() {
+    let grants = |flags: &str| {
+        let shown = new_config(&format!("--for chat,pusher {flags}")).to_toml();
+        let is_set = |line: &&str| line.starts_with("allow_") && line.contains("= true # file");
+        shown.lines().filter(is_set).count()
+    };
+    assert_eq!(grants(""), 2);
+    assert_eq!(grants("--production a,b,c"), 0);
+}
+
+#[test]
 fn a_wrong_list_for_a_new_configuration_is_named() {
     let too_many: Vec<_> = (0..1001).map(|number| format!("n{number}")).collect();
     for (flags, expected) in [
