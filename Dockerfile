@@ -1,7 +1,7 @@
 # Orbweb as a container: one binary, which needs no shell and doesn't run as root.
 #
 #   docker build -t orbweb .
-#   docker run --rm -p 8000:8000 orbweb
+#   docker run --rm -p 8000:8000 -v orbweb:/var/lib/orbweb orbweb
 #
 # `--build-arg PROFILE=dist` adds profile-guided optimisation, for which it compiles twice.
 # `--build-context build=DIRECTORY` compiles nothing, and takes the files in DIRECTORY/out.
@@ -20,8 +20,11 @@ RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates \
     && rm -r /var/lib/apt/lists/*
 COPY --from=build /out/ /usr/local/
-# For `data_dir`: mount a volume here.
+# The default of `data_dir`. Mount a named volume here, so that the next container finds it. Unlike ORBWEB_DATA_DIR, this
+# variable doesn't override a configuration file.
+ENV STATE_DIRECTORY=/var/lib/orbweb
 RUN install --directory --owner=10001 --group=10001 --mode=700 /var/lib/orbweb
+VOLUME /var/lib/orbweb
 USER 10001:10001
 # Port 8000 is for clients and HTTP. If a cluster secret is set, nodes use QUIC on UDP port 7400, and TCP on the
 # same port to detect dead processes sooner.

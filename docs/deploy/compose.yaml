@@ -1,4 +1,5 @@
-# Three nodes on one machine as one cluster, clients on ports 8001 to 8003.
+# Three nodes on one machine as one cluster, clients on ports 8001 to 8003. The server API, the admin page and the
+# metrics are on ports 9001 to 9003 of this machine only, and for your services at n1:9000, n2:9000 and n3:9000.
 #
 #   docker build --tag orbweb .     # or load the image of a release, and give it this name with `docker tag`
 #   for name in SECRET TOKEN_HMAC_SECRET API_KEYS; do
@@ -9,8 +10,8 @@
 #
 # Keep that file: the nodes don't start with the volumes of another ORBWEB_SECRET.
 # All three have the same settings but their name. Each names all as seeds: whichever restarts finds
-# the others. Clients may use all channels without a namespace; for namespaces mount a file and name it by
-# ORBWEB_CONFIG. compose.ports.yaml adds the ports of Redis, Workerman and GatewayWorker.
+# the others. Clients get the channels that their tokens or your backend give them; for namespaces mount a file and
+# name it by ORBWEB_CONFIG. compose.ports.yaml adds the ports of Redis, Workerman and GatewayWorker.
 name: orbweb
 
 x-node: &node
@@ -26,13 +27,15 @@ x-node: &node
     ORBWEB_SECRET: ${ORBWEB_SECRET:?see the top of this file}
     ORBWEB_TOKEN_HMAC_SECRET: ${ORBWEB_TOKEN_HMAC_SECRET:?see the top of this file}
     ORBWEB_API_KEYS: ${ORBWEB_API_KEYS:?see the top of this file}
+    ORBWEB_ADMIN_LISTEN: 0.0.0.0:9000
     ORBWEB_JOIN: n1:7400,n2:7400,n3:7400
     # With ORBWEB_PARTITION: majority, a new cluster waits for this many nodes.
     ORBWEB_BOOTSTRAP_EXPECT: "3"
     # Clients need a subscription token for channels such as $orders. A compose file writes "$" as "$$".
     ORBWEB_TOKEN_PRIVATE_PREFIX: $$
-    ORBWEB_CHANNELS_ALLOW_SUBSCRIBE: "true"
-    ORBWEB_CHANNELS_ALLOW_PUBLISH: "true"
+    # These would let every user read and write every channel without a namespace.
+    # ORBWEB_CHANNELS_ALLOW_SUBSCRIBE: "true"
+    # ORBWEB_CHANNELS_ALLOW_PUBLISH: "true"
     # Without this, each of the three nodes may use three quarters of the machine's memory.
     ORBWEB_MEMORY_MAX: 1GiB
     # Each node has a volume for it, so `docker compose down` and `up` lose nothing.
@@ -42,17 +45,17 @@ services:
   n1:
     <<: *node
     command: [serve, --name, n1, --mesh-advertise, "n1:7400"]
-    ports: ["8001:8000"]
+    ports: ["8001:8000", "127.0.0.1:9001:9000"]
     volumes: ["n1:/var/lib/orbweb"]
   n2:
     <<: *node
     command: [serve, --name, n2, --mesh-advertise, "n2:7400"]
-    ports: ["8002:8000"]
+    ports: ["8002:8000", "127.0.0.1:9002:9000"]
     volumes: ["n2:/var/lib/orbweb"]
   n3:
     <<: *node
     command: [serve, --name, n3, --mesh-advertise, "n3:7400"]
-    ports: ["8003:8000"]
+    ports: ["8003:8000", "127.0.0.1:9003:9000"]
     volumes: ["n3:/var/lib/orbweb"]
 
 volumes:

@@ -11,7 +11,7 @@ from test_kubernetes import CHART, OPENSHIFT, VALUES, needs_helm, parent_chart
 
 pytestmark = [pytest.mark.kubernetes, needs_helm]
 
-RELEASE_0_4, RELEASE_0_5 = "f6bd89b2", "ed3df60d"
+RELEASE_0_4, RELEASE_0_5, RELEASE_0_7 = "f6bd89b2", "ed3df60d", "44301c5b"
 VOLUMES = {"storage": {"enabled": True}, "backup": {"enabled": True}}
 EARLIER_VALUES = {"image": "example.org/orbweb:1", "imagePullPolicy": "Always", "storage": {"enabled": True}}
 
@@ -41,7 +41,25 @@ def test_all_values_are_admitted(namespace: Namespace) -> None:
     values = VALUES | VOLUMES | {"serviceMonitor": {}, "ingress": {"enabled": True, "host": "*.example.org"}}
     assert "WARNING" not in namespace.helm("install", "shop", CHART, values=values)
     assert namespace.objects("services")["its-fullname-external"]["spec"]["type"] == "LoadBalancer"
-    assert "Set adminPort" in namespace.helm("upgrade", "shop", CHART, "--reuse-values", "--set=adminPort=0,ingress.host=")
+    assert ":9000/api" in namespace.helm("upgrade", "shop", CHART, "--reuse-values", "--set=adminPort=0,ingress.host=")
+
+
+def test_a_running_cluster_gets_an_external_service_only_with_an_admin_port(namespace: Namespace) -> None:
+    namespace.helm("install", "shop", CHART)
+    with pytest.raises(AssertionError, match="set adminPort=9000"):
+        namespace.helm("upgrade", "shop", CHART, "--set=service.type=NodePort")
+    namespace.helm("upgrade", "shop", CHART, "--set=service.type=NodePort,adminPort=9000")
+
+
+def test_pods_without_volumes_get_a_directory_and_later_volumes(namespace: Namespace, tmp_path: pathlib.Path) -> None:
+    namespace.helm("install", "shop", check_out(CHART, tmp_path, RELEASE_0_7), "--set=replicas=1")
+    with pytest.raises(AssertionError, match="Upgrade with replicas=2"):
+        namespace.helm("upgrade", "shop", CHART, "--set=replicas=1")
+
+    before = identities(namespace)
+    assert "installed without volumes" in namespace.helm("upgrade", "shop", CHART, "--wait", "--set=replicas=2")
+    assert {"name": "ephemeral-data", "emptyDir": {}} in pod_spec(namespace)["volumes"]
+    assert identities(namespace) == before
 
 
 @pytest.mark.parametrize("wait", ["--wait", "--wait=legacy"])

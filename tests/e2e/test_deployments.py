@@ -43,7 +43,6 @@ traces.url = "https://{BACKEND}:{HTTPS}/traces.url"
 traces.one_in = 1
 outbox.database = "postgres://orbweb@{BACKEND}:{POSTGRES}/shop?sslmode=require"
 events.hook = "events"
-gatewayworker.secret = "{SECRET}"
 gatewayworker.registers = ["{BACKEND_ADDRESS}:{REGISTER}"]
 gatewayworker.listeners = [{{ listen = "0.0.0.0:{PORTS["gatewayworker.listeners"]}", protocol = "text" }}]
 hooks = [
@@ -274,6 +273,8 @@ async def test_each_feature_works(deploy: Callable[[Deployment], None], tmp_path
             print(f"checking {setting}")
             async with asyncio.timeout(2 * DEADLINE_S):
                 await check(app)
+        for node in app.cluster.machines:
+            assert list((node.root / "var/lib/orbweb").glob("*.orbweb")), "a node keeps its data without being told"
 
 
 @pytest.mark.image

@@ -87,6 +87,8 @@ async def test_a_container_serves_a_client_is_healthy_and_stops_gracefully():
 
 
 def test_the_image_has_a_data_directory_that_its_user_can_write():
+    config = image_config()
+    assert "STATE_DIRECTORY=/var/lib/orbweb" in config["Env"] and list(config["Volumes"]) == ["/var/lib/orbweb"]
     subprocess.run(in_container("test", "-w", "/var/lib/orbweb"), check=True)
 
 

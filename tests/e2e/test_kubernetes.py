@@ -91,6 +91,10 @@ def parent_chart(directory: pathlib.Path, chart: pathlib.Path, *aliases: str) ->
     return parent
 
 
+def pod_of(objects: list[dict[str, Any]]) -> dict[str, Any]:
+    return only(objects, "StatefulSet")["spec"]["template"]["spec"]
+
+
 def everything() -> list[dict[str, Any]]:
     """The objects that the chart renders with all values set."""
     return render(**VALUES)
@@ -190,7 +194,7 @@ def test_an_ingress_may_have_a_wildcard_host_and_no_tls() -> None:
 
 @needs_helm
 def test_a_load_balancer_exposes_only_the_named_ports_and_restarts_no_pod() -> None:
-    values = {"ports": VALUES["ports"], "extraPorts": [{"name": "devices", "port": 7273}]}
+    values = {"adminPort": 9000, "ports": VALUES["ports"], "extraPorts": [{"name": "devices", "port": 7273}]}
     service = {"type": "LoadBalancer", "port": 443, "expose": ["http", "devices"]}
     objects = render(**values, service=service)
     ports = only(objects, "Service", "orbweb-external")["spec"]["ports"]
@@ -198,6 +202,35 @@ def test_a_load_balancer_exposes_only_the_named_ports_and_restarts_no_pod() -> N
     assert only(objects, "StatefulSet") == only(render(**values), "StatefulSet")
     with pytest.raises(AssertionError, match="service.expose has devices, but the open ports are: http"):
         render(service=service)
+
+
+@needs_helm
+@pytest.mark.parametrize("kind", ["LoadBalancer", "NodePort"])
+def test_an_external_service_never_has_the_port_of_the_metrics_and_the_admin_page(kind: str) -> None:
+    objects = render(service={"type": kind})
+    assert {"name": "ORBWEB_ADMIN_LISTEN", "value": "0.0.0.0:9000"} in pod_of(objects)["containers"][0]["env"]
+    assert [port["name"] for port in only(objects, "Service", "orbweb")["spec"]["ports"]] == ["http", "admin"]
+    assert [port["name"] for port in only(objects, "Service", "orbweb-external")["spec"]["ports"]] == ["http"]
+
+
+@needs_helm
+def test_each_pod_has_one_data_directory_and_by_default_a_volume_claim() -> None:
+    def storage(**values: object) -> tuple[list[str], bool]:
+        objects = render(**values)
+        mounts = pod_of(objects)["containers"][0]["volumeMounts"]
+        names = [mount["name"] for mount in mounts if mount["mountPath"] == "/var/lib/orbweb"]
+        return names, "volumeClaimTemplates" in only(objects, "StatefulSet")["spec"]
+
+    assert storage() == (["data"], True)
+    assert storage(storage={"enabled": False}) == storage(config='data_dir = "none"') == (["ephemeral-data"], False)
+    assert storage(volumeMounts=[{"name": "own", "mountPath": "/var/lib/orbweb"}]) == (["own"], False)
+    assert "ORBWEB_DATA_DIR" not in json.dumps(render(config='data_dir = "none"')), "it would override the file"
+
+
+def test_the_chart_and_the_compose_file_grant_clients_nothing() -> None:
+    compose = yaml.safe_load((CHART.parents[1] / "compose.yaml").read_text())
+    assert "_ALLOW_" not in json.dumps(compose)
+    assert "allow_" not in yaml.safe_load((CHART / "values.yaml").read_text())["config"]
 
 
 @needs_helm

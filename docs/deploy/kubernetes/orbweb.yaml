@@ -35,8 +35,6 @@ data:
     history_ttl = "5m"
     recovery = true
     presence = true
-    allow_subscribe = true
-    allow_publish = true
 ---
 # For clients and your own services: one address for all nodes that are ready.
 apiVersion: v1
@@ -109,7 +107,7 @@ spec:
         app.kubernetes.io/version: 0.7.0
       annotations:
         # The chart makes another text of other values, so that a change of the configuration restarts the nodes.
-        checksum/values: 367f1548b009b81179ab555c3fb90629b69e6abfdc8c54474ef16ec62a5fca61
+        checksum/values: fee8691c4c9a441a20118d6665891d105020ac05f5233710594924edaf714d2f
     spec:
       # Longer than `drain_timeout` (30 s), in which a node hands over what it owns. No preStop hook is needed:
       # for `drain_notice` (3 s), a node that was told to stop goes on taking clients, until all know of it.
@@ -168,6 +166,8 @@ spec:
               value: "3"
             - name: ORBWEB_CONFIG
               value: /etc/orbweb/orbweb.toml
+            - name: ORBWEB_DATA_DIR
+              value: /var/lib/orbweb
           envFrom:
             - secretRef: { name: orbweb }
           ports:
@@ -183,8 +183,7 @@ spec:
             httpGet: { path: /readyz, port: http }
             failureThreshold: 2
             periodSeconds: 2
-          # Patient, because a restart costs the node's copies. Were all nodes restarted for being slow, everything
-          # would be lost.
+          # Patient, because a node that restarts must read all its data again.
           livenessProbe:
             httpGet: { path: /healthz, port: http }
             failureThreshold: 6
@@ -198,6 +197,14 @@ spec:
               memory: 1Gi
           volumeMounts:
             - { name: config, mountPath: /etc/orbweb, readOnly: true }
+            - { name: data, mountPath: /var/lib/orbweb }
       volumes:
         - name: config
           configMap: { name: orbweb }
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 10Gi }

@@ -13,6 +13,7 @@ from typing import Any
 
 import yaml
 
+from .gatewayworker import SECRET
 from .hosts import SUBNET, Host
 from .machines import Machine, image_config, machine
 from .node import orbweb
@@ -58,6 +59,7 @@ class Deployment:
             "ORBWEB_TOKEN_HMAC_SECRET": TOKEN_SECRET,
             "ORBWEB_API_KEYS": API_KEY,
             "ORBWEB_REDIS_PASSWORD": REDIS_PASSWORD,
+            "ORBWEB_GATEWAYWORKER_SECRET": SECRET,
         }
     )
 
@@ -92,7 +94,7 @@ def image(it: Deployment) -> None:
     """`docker run` with variables, a mounted configuration, and any ports."""
     config, names = image_config(), [f"n{number}" for number in range(len(it.hosts))]
     env = it.secrets | tcp_listeners() | {"ORBWEB_JOIN": ",".join(names), "ORBWEB_CONFIG": CONFIG_PATH}
-    env |= {"ORBWEB_WORKERMAN_LISTEN_ANYWHERE": "true", "ORBWEB_DATA_DIR": "/var/lib/orbweb"}
+    env |= {"ORBWEB_WORKERMAN_LISTEN_ANYWHERE": "true"}
     for name, node in zip(names, it.add_nodes("ORBWEB_IMAGE_ROOT", names.__getitem__), strict=True):
         node.write(CONFIG_PATH, it.config)
         node.start(node.container_command([*config["Entrypoint"], *config["Cmd"]], env | {"ORBWEB_NAME": name}))
@@ -103,7 +105,7 @@ def compose(it: Deployment) -> None:
     """Both compose files, and one of the user's that adds the configuration and the port of a further listener."""
     directory = assets() / "unpacked/docs/deploy"
     files = [yaml.safe_load((directory / name).read_text()) for name in ("compose.yaml", "compose.ports.yaml")]
-    own = {"ORBWEB_CONFIG": CONFIG_PATH, "ORBWEB_ADMIN_LISTEN": f"0.0.0.0:{PORTS['admin_listen']}"}
+    own = {"ORBWEB_CONFIG": CONFIG_PATH}
     files.append({"services": {name: {"environment": own, "ports": ["7273"]} for name in files[0]["services"]}})
 
     def interpolate(text: str) -> str:
@@ -116,7 +118,7 @@ def compose(it: Deployment) -> None:
         assert parts[0]["volumes"] == [f"{name}:{env['ORBWEB_DATA_DIR']}"]
         node.write(CONFIG_PATH, it.config)
         node.start(node.container_command([*image_config()["Entrypoint"], *parts[0]["command"]], env))
-        published = {int(port.split(":")[-1]) for part in parts for port in part["ports"]}
+        published = {int(port.split(":")[-1]) for part in parts for port in part["ports"] if not port.startswith("127.")}
         assert published <= {PORTS[setting] for setting in PUBLIC}, "a port for application processes is public"
         it.offered = {setting for setting, port in PORTS.items() if setting not in PUBLIC or port in published}
 
@@ -139,7 +141,7 @@ def pod_command(it: Deployment, node: Machine, name: str, pod: dict[str, Any]) -
     """Prepares the files of a pod, and returns the command of its container."""
     objects, (container,), security = chart_objects(it), pod["containers"], pod["securityContext"]
     for mount in container["volumeMounts"]:
-        volume = next(volume for volume in pod["volumes"] if volume["name"] == mount["name"])
+        volume = next((volume for volume in pod["volumes"] if volume["name"] == mount["name"]), {})
         if "configMap" in volume:
             for file, text in only(objects, "ConfigMap")["data"].items():
                 node.write(f"{mount['mountPath']}/{file}", text)
@@ -184,7 +186,7 @@ def systemd(it: Deployment, base: str, install: Callable[[Machine, str], None]) 
     settings = {setting: f"0.0.0.0:{port}" for setting, port in PORTS.items() if setting != "gatewayworker.listeners"}
     settings |= {setting: f"unix:{it.socket_directory}/{setting}" for setting in LOCAL}
     settings |= {"secret": it.secrets["ORBWEB_SECRET"], "token.hmac_secret": TOKEN_SECRET}
-    settings |= {"redis.password": REDIS_PASSWORD, "data_dir": "/var/lib/orbweb"}
+    settings |= {"redis.password": REDIS_PASSWORD, "gatewayworker.secret": SECRET}
     lines = [f'{setting} = "{value}"' for setting, value in settings.items()]
     lines += [f'api.keys = ["{API_KEY}"]', f"join = {[f'n{number}' for number in range(len(it.hosts))]}"]
     for number, node in enumerate(it.add_nodes(base, "n{}".format)):

@@ -21,7 +21,7 @@ replicas: 3
 # secret stands in a file of values.
 secret: orbweb
 
-# The configuration file of the nodes, without secrets.
+# The configuration file of the nodes, without secrets. This one grants nothing: tokens and your backend decide.
 config: |
   [token]
   private_prefix = "$"       # clients need a subscription token for channels such as $orders
@@ -30,8 +30,6 @@ config: |
   history_ttl = "5m"
   recovery = true
   presence = true
-  allow_subscribe = true
-  allow_publish = true
 
 # Further variables of the nodes, such as: [{ name: ORBWEB_LOG_LEVEL, value: debug }]
 extraEnv: []
@@ -41,7 +39,8 @@ extraEnvFrom: []
 # Where the pods have only IPv6 addresses: "[::]".
 listenIp: 0.0.0.0
 
-# A port of its own for the server API, `/admin`, health checks and metrics, such as 9000; 0 = that of the clients.
+# A port of its own for the server API, `/admin`, health checks and metrics, such as 9000.
+# 0 = that of the clients, or 9000 if an external Service exposes that.
 adminPort: 0
 
 # Ports for application processes, which the nodes open and the Service offers; 0 = closed.
@@ -51,7 +50,7 @@ ports:
   # Workerman's Channel and GlobalData, such as 2206 and 2207. They need `workerman.listen_anywhere` in `config`.
   channel: 0
   globalData: 0
-  # The clients of GatewayWorker, such as 8282.
+  # The clients of GatewayWorker, such as 8282. It needs ORBWEB_GATEWAYWORKER_SECRET in the Secret: the workers' `secretKey`.
   gatewayWorker: 0
   # The `registerAddress` of its workers. It is open only with `gatewayWorker`.
   register: 1236
@@ -61,9 +60,10 @@ extraPorts: []
 # With `partition = "majority"` in `config`: how many pods must run before a new cluster serves. Keep it equal to `replicas`.
 bootstrapExpect: 3
 
-# Keeps what the nodes hold while all of them are down. Without it, everything is in their memory alone.
+# A volume for each node, which keeps its data while all pods are gone. Without it, the data is in an emptyDir, which ends
+# with its pod. An upgrade keeps what is installed: see docs/reference/chart.md#persistent-volumes.
 storage:
-  enabled: false
+  enabled: true
   size: 10Gi
   # "" = the cluster's default.
   className: ""

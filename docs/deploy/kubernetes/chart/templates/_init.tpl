@@ -1,9 +1,13 @@
-{{- /* Each template calls this first. It completes `.Values`, and sets `.name` and `.fullname`. */}}
+{{- /* Each template calls this first. It completes `.Values`, and sets `.name`, `.fullname`, `.hasClaims`, and
+`.installed`, the StatefulSet that is upgraded. */}}
 {{- define "orbweb.init" }}
 {{- if not (hasKey . "fullname") }}
 {{- include "orbweb.completeValues" . }}
 {{- include "orbweb.chooseNames" . }}
 {{- include "orbweb.keepInstalledNames" . }}
+{{- $_ := set . "installed" (lookup "apps/v1" "StatefulSet" .Release.Namespace .fullname) }}
+{{- include "orbweb.chooseStorage" . }}
+{{- include "orbweb.chooseAdminPort" . }}
 {{- end }}
 {{- end }}
 
@@ -72,5 +76,25 @@ They are recognised by keys that nobody has a reason to remove. */}}
 {{- $_ := set $ "name" $name }}
 {{- $_ := set $ "fullname" .metadata.name }}
 {{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* Kubernetes can't add volume claims to a StatefulSet, or remove them. */}}
+{{- define "orbweb.chooseStorage" }}
+{{- $_ := set . "keepsNothing" (regexMatch "(?m)^\\s*data_dir\\s*=\\s*[\"']none[\"']" .Values.config) }}
+{{- $_ := set . "hasClaims" (and .Values.storage.enabled (not .keepsNothing) (not (include "orbweb.hasOwnVolume" .))) }}
+{{- with .installed }}
+{{- $_ := set $ "hasClaims" (not (empty .spec.volumeClaimTemplates)) }}
+{{- end }}
+{{- end }}
+
+{{- /* A load balancer hides the addresses of its clients, so the nodes couldn't keep the metrics and the admin page from
+them. A running cluster doesn't get the port unasked: its backends would lose the server API. */}}
+{{- define "orbweb.chooseAdminPort" }}
+{{- if and (not .Values.adminPort) (ne .Values.service.type "ClusterIP") (has "http" .Values.service.expose) }}
+{{- if and .installed (not (contains "ORBWEB_ADMIN_LISTEN" (toJson .installed.spec.template))) }}
+{{- fail (printf "the Service %s-external would expose the metrics and the admin page: set adminPort=9000, and send your backends to http://%s:9000/api" .fullname .fullname) }}
+{{- end }}
+{{- $_ := set . "Values" (set (deepCopy .Values) "adminPort" 9000) }}
 {{- end }}
 {{- end }}

@@ -109,6 +109,11 @@ spec:
 {{- int .Values.bootstrapExpect }}
 {{- end }}
 
+{{- /* Not empty if the values mount a volume of their own as the data directory. */}}
+{{- define "orbweb.hasOwnVolume" -}}
+{{- range .Values.volumeMounts }}{{ if eq (clean .mountPath) "/var/lib/orbweb" }}true{{ end }}{{ end }}
+{{- end }}
+
 {{- define "orbweb.serviceAccount" -}}
 {{- if .Values.serviceAccount.name }}{{ .Values.serviceAccount.name }}
 {{- else if .Values.serviceAccount.create }}{{ .fullname }}
@@ -123,11 +128,16 @@ spec:
 {{- /* Kubernetes stops surplus pods and one that is to change at the same moment. If only one is to stay, these are
 all. */}}
 {{- define "orbweb.leavesOne" -}}
-{{- $old := lookup "apps/v1" "StatefulSet" .Release.Namespace .fullname }}
+{{- $old := .installed }}
 {{- if and $old (eq (int .Values.replicas) 1) }}
 {{- $sum := dig "spec" "template" "metadata" "annotations" "checksum/values" "" $old }}
 {{- if and (gt (int $old.spec.replicas) 1) (ne $sum (include "orbweb.checksum" .)) }}
 {{- fail (printf "this changes the pods, and leaves one of %d: Kubernetes would stop all of them at once, and lose what is in their memory. First do it with replicas=%d, then with replicas=1" (int $old.spec.replicas) (int $old.spec.replicas)) }}
+{{- end }}
+{{- $hasDirectory := regexMatch "ORBWEB_DATA_DIR|STATE_DIRECTORY" (toJson $old.spec.template) }}
+{{- $isConfigured := regexMatch "(?m)^\\s*data_dir\\s*=" .Values.config }}
+{{- if and (eq (int $old.spec.replicas) 1) (not $hasDirectory) (not $isConfigured) }}
+{{- fail "the only pod has its data in memory, and this would replace it. Upgrade with replicas=2, so that another pod holds the data meanwhile" }}
 {{- end }}
 {{- end }}
 {{- end }}

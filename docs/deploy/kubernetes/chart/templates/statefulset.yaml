@@ -1,5 +1,6 @@
 {{- include "orbweb.init" . }}
 {{- include "orbweb.leavesOne" . }}
+{{- $hasOwnVolume := include "orbweb.hasOwnVolume" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -109,10 +110,9 @@ spec:
             - name: ORBWEB_ADMIN_LISTEN
               value: "{{ .Values.listenIp }}:{{ .Values.adminPort }}"
             {{- end }}
-            {{- if .Values.storage.enabled }}
-            - name: ORBWEB_DATA_DIR
+            {{- /* STATE_DIRECTORY is only the default of `data_dir`, so it doesn't override `config`. */}}
+            - name: {{ ternary "ORBWEB_DATA_DIR" "STATE_DIRECTORY" (and .hasClaims (not .keepsNothing)) }}
               value: /var/lib/orbweb
-            {{- end }}
             {{- range include "orbweb.ports" . | fromYamlArray }}
             {{- if .variable }}
             - name: {{ .variable }}
@@ -144,8 +144,7 @@ spec:
           readinessProbe:
             httpGet: { path: /readyz, port: {{ include "orbweb.inside" . }} }
             {{- with .Values.readinessProbe }}{{ toYaml . | nindent 12 }}{{ end }}
-          # Patient, because a restart costs the node's copies. Were all nodes restarted for being slow, everything
-          # would be lost.
+          # Patient, because a node that restarts must read all its data again.
           livenessProbe:
             httpGet: { path: /healthz, port: {{ include "orbweb.inside" . }} }
             {{- with .Values.livenessProbe }}{{ toYaml . | nindent 12 }}{{ end }}
@@ -153,8 +152,8 @@ spec:
             {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
             - { name: config, mountPath: /etc/orbweb, readOnly: true }
-            {{- if .Values.storage.enabled }}
-            - { name: data, mountPath: /var/lib/orbweb }
+            {{- if not $hasOwnVolume }}
+            - { name: {{ ternary "data" "ephemeral-data" .hasClaims }}, mountPath: /var/lib/orbweb }
             {{- end }}
             {{- with .Values.volumeMounts }}
             {{- toYaml . | nindent 12 }}
@@ -162,10 +161,15 @@ spec:
       volumes:
         - name: config
           configMap: { name: {{ .fullname }} }
+        {{- if not (or .hasClaims $hasOwnVolume) }}
+        # It outlives a container that crashes, but not its pod.
+        - name: ephemeral-data
+          emptyDir: {}
+        {{- end }}
         {{- with .Values.volumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-  {{- if .Values.storage.enabled }}
+  {{- if .hasClaims }}
   volumeClaimTemplates:
     - metadata:
         name: data
