@@ -22,6 +22,9 @@ jobs:
       options: --init --privileged
     steps:
       - uses: actions/checkout@v5
+        with:
+          # The check upgrades the package of the last release.
+          fetch-depth: 0
       - uses: ./.github/actions/prepare
       - run: .ci/release/dist
       - run: .ci/release/assets target/dist/orbweb target/assets
