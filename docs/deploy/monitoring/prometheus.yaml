@@ -1,7 +1,7 @@
 # Prometheus configuration for a cluster. Fill in the addresses of your nodes, or use service discovery. /metrics is at
-# `admin_listen` if that is set, otherwise at `listen`, and needs no key. If that port uses TLS, add `scheme: https`, and
-# use host names that the certificate covers. By default, nodes accept only local connections: set `admin_listen` to an
-# address that Prometheus can reach.
+# `admin_listen` if that is set, otherwise at `listen` for private addresses, and needs no key. If that port uses TLS,
+# add `scheme: https`, and use host names that the certificate covers. By default, nodes accept only local connections:
+# set `admin_listen` to an address that Prometheus can reach.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
