@@ -4,6 +4,7 @@ that are skipped unexpectedly."""
 import asyncio
 import inspect
 import os
+import pathlib
 import re
 
 import pytest
@@ -48,6 +49,14 @@ def pytest_runtest_setup(item):
     timing.is_marked = any(map(item.get_closest_marker, timing.MARKERS))
     if item.get_closest_marker("originals") and not os.environ.get(OPT_IN["originals"]):
         pytest.fail(f"{OPT_IN['originals']} must name the directory in which Composer has installed the libraries")
+
+
+@pytest.fixture(autouse=True)
+def leaves_no_data_directory():
+    """A node that is started without the harness needs a working directory of its own."""
+    before = set(pathlib.Path().glob("orbweb-data/*"))
+    yield
+    assert set(pathlib.Path().glob("orbweb-data/*")) <= before, "a node has written into the checkout"
 
 
 @pytest.fixture

@@ -195,7 +195,7 @@ class DescriptorStore:
         copies = [fcntl.fcntl(descriptor, fcntl.F_DUPFD, first) for _, descriptor in self.stored]
         names = ":".join(name for name, _ in self.stored)
         variables = {"LISTEN_FDS": str(len(copies)), "LISTEN_FDS_FIRST_FD": str(first), "LISTEN_FDNAMES": names}
-        variables |= clean_environment() | {"NOTIFY_SOCKET": self.socket.getsockname()}
+        variables |= clean_environment() | node.storage_settings() | {"NOTIFY_SOCKET": self.socket.getsockname()}
         node.starts += 1
         with node.log_path.open("wb") as log:
             node.process = subprocess.Popen(node.command(), stdout=log, stderr=log, env=variables, pass_fds=copies)

@@ -341,10 +341,10 @@ fn every_configuration_error_gives_the_usage_exit_code() {
         "--set copies=9".to_owned(),
         "--set copies".to_owned(),
     ];
+    let variables = [("ORBWEB_SECRET", secret.as_str()), ("ORBWEB_DATA_DIR", "none")];
     for flags in invalid {
         for command in ["serve", "config check"] {
-            let code =
-                exit_code_of_failure(&[("ORBWEB_SECRET", &secret)], &format!("{command} {flags}"));
+            let code = exit_code_of_failure(&variables, &format!("{command} {flags}"));
             assert_eq!(code, ExitCode::from(EXIT_USAGE), "{command} {flags}");
         }
     }
