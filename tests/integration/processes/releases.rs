@@ -203,7 +203,7 @@ fn check_patched_string(node: &Node) -> Result<()> {
     let mut redis = redis(node)?;
     redis.call(&["SELECT", "1"])?;
     let patched = redis.call(&["GET", "patched"])?.concat();
-    let expected = format!("{:.<65536}end", ".set.B");
+    let expected = format!(".set.B{}end", ".".repeat(65_530));
     ensure!(patched == expected, "without its dots, the string is {}", patched.replace('.', ""));
     Ok(())
 }
