@@ -134,6 +134,14 @@ impl BufferedSocket {
         is_reserved
     }
 
+    /// Appends a small part of a reply that has no room in `output`, and waits until the client has read enough for the
+    /// next part. A client that keeps reading is never disconnected for lack of memory.
+    pub async fn write_through(&mut self, part: &[u8]) -> Result<(), ConnectionError> {
+        self.output.extend_from_slice(part);
+        self.is_output_reserved = true;
+        if self.is_congested() { self.flush().await } else { Ok(()) }
+    }
+
     /// Writes all of `output`. Fails if the client reads nothing within the flush timeout.
     pub async fn flush(&mut self) -> Result<(), ConnectionError> {
         let ports = self.ports.clone();

@@ -188,7 +188,9 @@ impl<'a> MatchingKeys<'a> {
     }
 
     fn check_size(&self) -> Result<(), Resp> {
-        (self.bytes <= REPLY_BYTES_MAX).then_some(()).ok_or_else(reply_too_large)
+        (self.bytes <= REPLY_BYTES_MAX)
+            .then_some(())
+            .ok_or_else(|| reply_too_large(REPLY_BYTES_MAX))
     }
 
     async fn add_matching(&mut self, keys: Vec<ValueKey>) -> Result<(), Resp> {

@@ -205,6 +205,15 @@ impl RedisCommand {
         }
     }
 
+    /// Whether it may change a key when it runs.
+    pub(super) fn may_write(&self) -> bool {
+        match self.kind {
+            CommandKind::Write(_) | CommandKind::Transaction(TransactionCommand::Exec) => true,
+            CommandKind::Script => matches!(self.name, "eval" | "evalsha"),
+            _ => false,
+        }
+    }
+
     /// The planner of a key-value command.
     pub(super) fn planner(&self) -> Result<Planner, Resp> {
         match self.kind {

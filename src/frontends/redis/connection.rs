@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::blocking::{BlockedCommand, StreamWaits};
-use super::errors::NO_MEMORY_FOR_REPLY;
+use super::output;
 use super::pipeline::Settled;
-use super::resp::{ProtocolError, RequestReader, Resp, RespRequest, RespVersion};
+use super::resp::{ProtocolError, RequestReader, Resp, RespRequest};
 use super::service::RedisService;
 use super::session::pipelined::Completion;
 use super::session::suspend::SavedRedisSession;
@@ -21,7 +21,6 @@ use orbweb_ports::{
     SavedSession, SocketEvent, yield_if_due,
 };
 use orbweb_runtime::memory::{MemoryCategory, MemoryTracker};
-use orbweb_runtime::offload::offload;
 
 /// Many client libraries write a whole pipeline before they read. So the node keeps reading, up to this limit, while
 /// its replies are blocked.
@@ -30,10 +29,8 @@ const BUFFERED_INPUT_BYTES_MAX: usize = 64 << 20;
 const ARG_BYTES: usize = 96;
 /// The memory of a connection covers a request with this many arguments.
 const FREE_ARGS_MAX: usize = 64;
-/// A larger reply needs its memory before it is encoded.
-const SMALL_REPLY_BYTES_MAX: usize = 64 << 10;
-/// Encoding a larger reply would delay the other tasks of the thread, which may include the node's heartbeats.
-const INLINE_REPLY_BYTES_MAX: usize = 16 << 20;
+/// How often a write checks whether it may run, while large replies use up the memory.
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A command that waits for this long is withdrawn if its client leaves, because that may retry it on a new connection.
 /// A client that closes right after its last write still gets it done.
 const WITHDRAW_AFTER: Duration = Duration::from_millis(900);
@@ -116,7 +113,7 @@ enum StopReason {
     BusFull,
     /// The node can't serve.
     Outage,
-    /// Too many of the client's commands were refused.
+    /// Too many of the client's commands were refused, or a write waits for memory.
     Throttled(Duration),
     Quit,
     InvalidInput(ProtocolError),
@@ -151,7 +148,10 @@ impl RedisConnection {
                 StopReason::OutputCongested => {}
                 // A command has waited, and more input has arrived meanwhile.
                 StopReason::NeedsInput if self.socket.input.len() > input_bytes => {}
-                StopReason::NeedsInput if !self.is_eof => self.wait_for_event().await?,
+                StopReason::NeedsInput if !self.is_eof => {
+                    self.session.refuses_writes = false;
+                    self.wait_for_event().await?;
+                }
                 StopReason::NeedsInput => return self.close_or_suspend().await,
                 StopReason::Quit => return self.socket.flush().await,
                 StopReason::BusFull => {
@@ -196,7 +196,7 @@ impl RedisConnection {
                     .map_or(StopReason::NeedsInput, StopReason::InvalidInput));
             };
             if let Some(reply) = reply {
-                write_reply(reply, self.session.version, &mut self.socket).await;
+                self.write_reply(reply).await?;
             }
             if let RequestOutcome::Blocked(pop) = outcome {
                 Box::pin(self.serve_blocked(*pop)).await?;
@@ -204,6 +204,9 @@ impl RedisConnection {
                 self.reader.put_back();
                 match outcome {
                     RequestOutcome::WaitForBus => return Ok(StopReason::BusFull),
+                    RequestOutcome::WaitForMemory => {
+                        return Ok(StopReason::Throttled(MEMORY_POLL_INTERVAL));
+                    }
                     RequestOutcome::WaitForCluster => return Ok(StopReason::Outage),
                     _ => self.drain_pipeline().await?,
                 }
@@ -259,8 +262,7 @@ impl RedisConnection {
             }
         }
         self.session.report_activity(false);
-        write_reply(reply.unwrap_or(Resp::NilArray), self.session.version, &mut self.socket).await;
-        Ok(())
+        self.write_reply(reply.unwrap_or(Resp::NilArray)).await
     }
 
     /// Runs the commands of the pipeline and writes their replies, until the output buffer is congested.
@@ -282,11 +284,22 @@ impl RedisConnection {
                 }
             };
             match self.session.complete(settled).await {
-                Completion::Reply(reply) => {
-                    write_reply(reply, self.session.version, &mut self.socket).await
-                }
+                Completion::Reply(reply) => self.write_reply(reply).await?,
                 Completion::Blocked(command) => Box::pin(self.serve_blocked(*command)).await?,
             }
+        }
+        Ok(())
+    }
+
+    async fn write_reply(&mut self, reply: Resp) -> Result<(), ConnectionError> {
+        let RedisSession { version, is_writing, service, .. } = &self.session;
+        let overdraft = is_writing.then_some(&service.overdraft);
+        let is_refused = output::write_reply(reply, *version, overdraft, &mut self.socket).await?;
+
+        // A write that the client has already sent might delete what it hasn't got.
+        if is_refused {
+            self.session.refuses_writes = true;
+            self.session.pipeline.refuse_writes();
         }
         Ok(())
     }
@@ -431,25 +444,4 @@ fn try_charge_args(memory: &mut MemoryTracker, args: usize) -> bool {
         memory.is_within_capacity();
     }
     after <= before || memory.try_add(after - before)
-}
-
-/// Appends a reply to the output, or an error if the node has no memory for it.
-async fn write_reply(reply: Resp, version: RespVersion, socket: &mut BufferedSocket) {
-    let bytes = reply.encoded_size();
-    // The size is an estimate.
-    if bytes > SMALL_REPLY_BYTES_MAX && !socket.try_reserve_output(bytes + bytes / 64) {
-        NO_MEMORY_FOR_REPLY.write(version, &mut socket.output);
-    } else if bytes <= INLINE_REPLY_BYTES_MAX {
-        reply.write(version, &mut socket.output);
-    } else {
-        let mut spare = socket.output.split_off(socket.output.len());
-        let encode = move || {
-            reply.write(version, &mut spare);
-            spare
-        };
-        match Box::pin(offload(encode)).await {
-            Ok(encoded) => socket.output.unsplit(encoded),
-            Err(_) => NO_MEMORY_FOR_REPLY.write(version, &mut socket.output),
-        }
-    }
 }

@@ -5,10 +5,12 @@ use orbweb_client::bus::BusError;
 use orbweb_client::store::StoreError;
 use orbweb_protocol::value::ValueLimitError;
 
-/// Maximum size of the values or keys in one reply.
+/// Maximum size of the values or keys in the reply to a read. The reply to a write is limited before the commit.
 pub(super) const REPLY_BYTES_MAX: usize = 30 << 20;
 /// An error quotes at most this many bytes of a client's argument.
 pub(super) const QUOTED_BYTES_MAX: usize = 128;
+
+const REPLY_TOO_LARGE: &str = "ERR the reply would exceed";
 
 pub(super) const SYNTAX: Resp = Resp::static_error("ERR syntax error");
 pub(super) const NOT_AN_INTEGER: Resp =
@@ -23,7 +25,10 @@ pub(super) const NO_MEMORY_FOR_REQUEST: Resp = Resp::static_error(
     "OOM the node has no memory for a request this large; send less at once, or raise `memory_max`",
 );
 pub(super) const NO_MEMORY_FOR_REPLY: Resp = Resp::static_error(
-    "OOM the command has run, but the node has no memory for its reply; raise `memory_max`",
+    "OOM the node has no memory for a reply this large; request less data, or raise `memory_max`",
+);
+pub(super) const AFTER_REFUSED_READ: Resp = Resp::static_error(
+    "ERR not run, because the reply to an earlier command of the pipeline was too large",
 );
 pub(super) const NOAUTH: Resp = Resp::static_error("NOAUTH Authentication required.");
 
@@ -41,8 +46,14 @@ pub(super) fn wrong_arity(command: &str) -> Resp {
     Resp::error(format!("ERR wrong number of arguments for '{command}' command"))
 }
 
-pub(super) fn reply_too_large() -> Resp {
-    Resp::error(format!("ERR the reply would exceed {REPLY_BYTES_MAX} bytes; request less data"))
+pub(super) fn reply_too_large(bytes_max: usize) -> Resp {
+    Resp::error(format!("{REPLY_TOO_LARGE} {bytes_max} bytes; request less data"))
+}
+
+/// Whether a reply says that the node has withheld what the command has read.
+pub(super) fn is_reply_refused(reply: &Resp) -> bool {
+    matches!(reply, Resp::Error(text) if text.starts_with(REPLY_TOO_LARGE))
+        || *reply == NO_MEMORY_FOR_REPLY
 }
 
 /// The error of a command that has had an `effect` nevertheless. It starts with `ERR`, because client libraries retry a

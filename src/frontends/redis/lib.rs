@@ -8,6 +8,7 @@
 //! - `connection.rs` runs the I/O loop of one client, `session.rs` dispatches its commands, and `pipeline.rs` sends
 //!   them to the owners in batches. `session/` has the commands that operate on the session, including transactions,
 //!   and the emulation of Sentinel and Redis Cluster.
+//! - `output.rs` writes replies within the node's memory.
 //! - [`values`]: key-value commands. `cluster_wide.rs`: commands that query all nodes.
 //! - `blocking.rs`: pops that wait. `expired.rs`: notifications about expired keys.
 //! - [`script`]: Lua scripting. `remote.rs` runs scripts and complex commands on the node that owns their slot.
@@ -25,6 +26,7 @@ mod errors;
 mod expired;
 pub mod glob;
 mod outage;
+mod output;
 mod peers;
 mod pipeline;
 mod pubsub;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use smallvec::{SmallVec, smallvec};
 
+use super::errors::AFTER_REFUSED_READ;
 use super::remote::{BATCH_BYTES, BATCH_LEN_MAX};
 use super::resp::Resp;
 use super::service::RedisService;
@@ -156,6 +157,17 @@ impl RedisPipeline {
             self.clear();
         }
         Some(settled)
+    }
+
+    /// Gives an error to each command that may write and hasn't run.
+    pub(super) fn refuse_writes(&mut self) {
+        for entry in &mut self.entries {
+            if let Entry::Waiting(command, _) | Entry::Settled(Settled::Alone(command)) = entry
+                && command.may_write()
+            {
+                *entry = Entry::Settled(Settled::Reply(AFTER_REFUSED_READ));
+            }
+        }
     }
 
     /// Drops all entries.

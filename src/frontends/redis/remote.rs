@@ -202,10 +202,15 @@ async fn send(
 async fn download(store: &Store, keys: Vec<ValueKey>) -> Result<RemoteReply, Resp> {
     const LOST: Resp = Resp::static_error("ERR the command has run, but its reply was lost");
     let mut parts = Vec::new();
-    for key in &keys {
-        let part = store.read(key.clone()).await.ok().and_then(|state| state.value);
-        parts.push(part.ok_or(LOST)?.bytes);
+    let mut retry = ConflictRetry::default();
+    while let Some(key) = keys.get(parts.len()) {
+        match store.read(key.clone()).await {
+            Ok(state) => parts.push(state.value.ok_or(LOST)?.bytes),
+            Err(error) if error.is_temporary() => retry.backoff().await.map_err(|_| LOST)?,
+            Err(_) => return Err(LOST),
+        }
     }
+
     delete(store, keys);
     let join_and_decode = move || {
         let bytes = parts.concat();

@@ -1,6 +1,7 @@
 //! RESP2 and RESP3, the wire format of Redis. [`RequestReader`] parses client requests, and [`Resp`] encodes replies.
 mod double;
 mod inline;
+mod parts;
 mod reader;
 #[cfg(test)]
 mod tests;
@@ -162,6 +163,14 @@ impl Resp {
         })
     }
 
+    /// Whether each two items of the aggregate are encoded as an array.
+    fn nests_pairs(&self, version: RespVersion) -> bool {
+        matches!(
+            (self, version),
+            (Self::Pairs(_), RespVersion::Three) | (Self::NestedMap(_), RespVersion::Two)
+        )
+    }
+
     /// Encodes an aggregate without its header, and returns the type byte and the length for that.
     pub(crate) fn write_items(
         &self,
@@ -169,10 +178,7 @@ impl Resp {
         out: &mut BytesMut,
     ) -> Option<(u8, usize)> {
         let (type_byte, len, items) = self.aggregate(version)?;
-        let nests_pairs = matches!(
-            (self, version),
-            (Self::Pairs(_), RespVersion::Three) | (Self::NestedMap(_), RespVersion::Two)
-        );
+        let nests_pairs = self.nests_pairs(version);
         for (index, item) in items.iter().enumerate() {
             if nests_pairs && index.is_multiple_of(2) {
                 write_header(b'*', 2, out);

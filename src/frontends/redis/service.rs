@@ -7,6 +7,7 @@ use super::commands::CommandCounts;
 use super::context::RedisContext;
 use super::glob;
 use super::outage::FailoverHosts;
+use super::output::Overdraft;
 use super::refusals::UnknownCommands;
 use super::script::Scripts;
 use super::session::activity::Activities;
@@ -25,6 +26,7 @@ pub struct RedisService {
     pub(super) activities: Activities,
     pub(super) wait_queues: WaitQueues,
     pub(super) failover_hosts: FailoverHosts,
+    pub(super) overdraft: Overdraft,
 }
 
 impl RedisService {
@@ -40,6 +42,7 @@ impl RedisService {
             context.memory.clone(),
         );
         Self {
+            overdraft: Overdraft::new(context.memory.clone()),
             context,
             started_at: Instant::now(),
             command_counts: counts,

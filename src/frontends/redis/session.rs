@@ -19,7 +19,7 @@ use bytes::BytesMut;
 
 use super::blocking::BlockedCommand;
 use super::commands::{self, CommandKind, LookupError, RedisCommand};
-use super::errors::{NO_MEMORY_FOR_REQUEST, NOAUTH};
+use super::errors::{AFTER_REFUSED_READ, NO_MEMORY_FOR_REQUEST, NOAUTH};
 use super::outage;
 use super::pipeline::RedisPipeline;
 use super::pubsub::RedisSubscriptions;
@@ -73,6 +73,10 @@ pub struct RedisSession {
     pub(super) subscriptions: RedisSubscriptions,
     pub(super) throttle: RefusalThrottle,
     pub(super) has_quit: bool,
+    /// Whether a command of its current pipeline may write. The replies may then be the only copy of some data.
+    pub(super) is_writing: bool,
+    /// Whether the reply to a read was refused, and the client has sent more requests without waiting for it.
+    pub(super) refuses_writes: bool,
     /// Whether its last blocking pop had to wait, as those of an idle worker do.
     has_blocked: bool,
     /// Commands not yet added to the counters of the connection entry.
@@ -89,6 +93,8 @@ pub(super) enum RequestOutcome {
     WaitForBatch,
     /// The request must be retried when the bus has capacity.
     WaitForBus,
+    /// The request must be retried when other clients have read their large replies.
+    WaitForMemory,
     /// The request must be retried when the node serves again, or has waited long enough.
     WaitForCluster,
 }
@@ -101,6 +107,7 @@ enum Rejection {
     NoPermission(Resp),
     /// In RESP2, a subscriber couldn't distinguish the reply from a message.
     SubscriberMode(&'static RedisCommand),
+    AfterRefusedRead,
 }
 
 impl RedisSession {
@@ -128,6 +135,8 @@ impl RedisSession {
             subscriptions: RedisSubscriptions::default(),
             throttle: RefusalThrottle::default(),
             has_quit: false,
+            is_writing: false,
+            refuses_writes: false,
             has_blocked: false,
             unreported_commands: 0,
             service,
@@ -170,6 +179,12 @@ impl RedisSession {
         if self.must_wait_for_cluster(command) {
             return Ok((RequestOutcome::WaitForCluster, None));
         }
+
+        let may_write = command.may_write() && !self.transaction.should_queue(command);
+        if may_write && self.service.overdraft.is_exceeded() {
+            return Ok((RequestOutcome::WaitForMemory, None));
+        }
+        self.is_writing = may_write || self.is_writing && !self.pipeline.is_empty();
 
         let mut reply = None;
         let outcome = self.dispatch(command, args, out, &mut reply).await;
@@ -220,6 +235,10 @@ impl RedisSession {
                 && !matches!(command.name, "ping" | "quit" | "reset") =>
             {
                 Err(Rejection::SubscriberMode(command))
+            }
+            // A transaction fails when its writes are queued.
+            _ if self.refuses_writes && command.may_write() && command.name != "exec" => {
+                Err(Rejection::AfterRefusedRead)
             }
             _ => Ok(command),
         }
@@ -371,6 +390,7 @@ impl RedisSession {
                     error.to_reply(args)
                 }
             },
+            Rejection::AfterRefusedRead => AFTER_REFUSED_READ,
             Rejection::NoAuth => self.count_rejection("no_login", NOAUTH),
             Rejection::NoPermission(error) => self.count_rejection("no_right", error),
             Rejection::SubscriberMode(RedisCommand { name, .. }) => Resp::error(format!(

@@ -41,7 +41,7 @@ use smallvec::{SmallVec, smallvec};
 
 use super::errors::integer_arg;
 use super::resp::Resp;
-pub(super) use batch::{PlanReplies, build_reply, parts_of, run_plans};
+pub(super) use batch::{PlanReplies, build_reply, is_memory_exhausted, parts_of, run_plans};
 use collections::OpResult;
 use collections::pop::Pop;
 use collections::streams::read::StreamRead;

@@ -95,6 +95,12 @@ impl Command {
         matches!(self, Self::Plan(plan) | Self::Pop(plan, _) if plan.may_block())
     }
 
+    pub(super) fn may_write(&self) -> bool {
+        let mut may_write = false;
+        self.visit(&mut |part| may_write |= part.access() != Access::Read);
+        may_write
+    }
+
     pub(super) fn is_stream_read(&self) -> bool {
         matches!(self, Self::Plan(plan) if plan.stream_read().is_some())
     }

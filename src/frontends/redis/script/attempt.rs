@@ -12,7 +12,7 @@ use super::compile::Script;
 use super::remote::ScriptEffects;
 use crate::cluster_wide::ClusterWideCommand;
 use crate::commands::{self, CommandKind, LookupError};
-use crate::errors::reply_too_large;
+use crate::errors::is_reply_refused;
 use crate::resp::Resp;
 use crate::values::{ValueCall, ValueOverlay, ValuePlan, parse_database};
 use orbweb_client::bus::{Bus, BusError, BusSpace, NAME_BYTES_MAX, PAYLOAD_BYTES_MAX};
@@ -129,7 +129,7 @@ impl ScriptAttempt {
         let is_too_large = self.size_bytes().max(reply.encoded_size()) > self.limits.memory_bytes
             || self.values.check_size().is_err()
             || matches!(&reply, Resp::Error(_))
-                && [StoreError::TooLarge.into(), reply_too_large()].contains(&reply);
+                && (reply == StoreError::TooLarge.into() || is_reply_refused(&reply));
         if is_too_large {
             self.exceeded = Some(self.limits.memory_error());
             return Resp::Nil;

@@ -1,6 +1,9 @@
 //! Runs the plans of a transaction, or one multi-key plan. The operations on one slot are atomic. A slot is
 //! *coupled* if it has a watched key, or a key of a read-modify-write plan on several slots. Coupled slots run first. All
 //! other slots then run concurrently.
+//!
+//! A batch that only reads drops the values beyond its limits. One that writes may have deleted them, so it returns all
+//! that it gets, and starts no further slot when the memory is used up.
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::StreamExt as _;
@@ -8,8 +11,11 @@ use futures_util::stream::FuturesUnordered;
 
 use super::commit::{CONCURRENT_REQUESTS_MAX, partial_write_error, record_partial_write};
 use super::parts::as_steps;
+use super::reply::string;
 use super::route::{Route, keys_of};
-use super::{PartResult, PlanPart, ValueOverlay, ValuePlan, across_slots, is_one_slot, one_step};
+use super::{
+    PartResult, PlanPart, ReplyKind, ValueOverlay, ValuePlan, across_slots, is_one_slot, one_step,
+};
 use crate::errors::{NO_MEMORY_FOR_REPLY, REPLY_BYTES_MAX, is_try_again, reply_too_large};
 use crate::remote::{DECLINED, run_parts_at_owner};
 use crate::resp::Resp;
@@ -21,6 +27,8 @@ use orbweb_runtime::memory::MemoryTracker;
 
 /// The values that a batch returns need no reservation up to this total size.
 const FREE_VALUE_BYTES_MAX: usize = 64 << 10;
+/// How many slots may return values to a batch that writes at the same time. Their results can exceed the memory budget.
+const RETURNING_SLOTS_MAX: usize = 16;
 
 /// The results of a batch of plans.
 pub(crate) struct PlanReplies {
@@ -49,7 +57,14 @@ pub(crate) async fn run_plans(
     memory: &mut MemoryTracker,
 ) -> Result<Option<PlanReplies>, Resp> {
     let mut groups = group_by_slot(store, plans, watched).await;
-    let mut results = BatchResults::new(groups.values().map(|group| group.parts.len()).sum());
+    let parts = || groups.values().flat_map(|group| &group.parts);
+    let mut results = BatchResults::new(parts().count(), parts().any(PlanPart::may_write));
+    let returning = groups.values().filter(|it| it.parts.iter().any(PlanPart::may_return_data));
+    let running_max = match results.may_write && returning.count() > RETURNING_SLOTS_MAX {
+        true => RETURNING_SLOTS_MAX,
+        false => CONCURRENT_REQUESTS_MAX,
+    };
+
     let has_several_groups = groups.len() > 1;
     let coupled = groups.remove(&None).unwrap_or_default();
     match coupled.run(store, watched).await {
@@ -57,16 +72,23 @@ pub(crate) async fn run_plans(
         Err(error) if !watched.is_empty() => return Err(error),
         result => results.record(&coupled, result, memory),
     }
+
     // Each result is recorded when it arrives, so that values beyond the limits are dropped at once.
     let (mut groups, mut running) = (groups.into_values(), FuturesUnordered::new());
     loop {
-        for group in groups.by_ref().take(CONCURRENT_REQUESTS_MAX - running.len()) {
+        if results.may_write && is_memory_exhausted(memory) {
+            for group in groups.by_ref() {
+                results.record(&group, Err(NO_MEMORY_FOR_REPLY), memory);
+            }
+        }
+        for group in groups.by_ref().take(running_max - running.len()) {
             running.push(async move { (group.run(store, &[]).await, group) });
         }
         let Some((result, group)) = running.next().await else { break };
         results.record(&group, result, memory);
         yield_if_due().await;
     }
+
     let replies = results.into_replies(plans).await;
     if let Some(error) =
         replies.failure.as_ref().filter(|_| has_several_groups && !replies.written.is_empty())
@@ -74,6 +96,11 @@ pub(crate) async fn run_plans(
         record_partial_write(store, error);
     }
     Ok(Some(replies))
+}
+
+/// Whether a transaction holds so many replies that it must run nothing that returns more.
+pub(crate) fn is_memory_exhausted(replies: &mut MemoryTracker) -> bool {
+    replies.bytes() > REPLY_BYTES_MAX as u64 && !replies.is_within_capacity()
 }
 
 /// Groups the parts by slot. Those on coupled slots are grouped under `None`.
@@ -155,12 +182,14 @@ struct BatchResults {
     results: Vec<PartResult>,
     /// The total size of the values in the results.
     bytes: usize,
+    may_write: bool,
     written: Vec<ValueKey>,
 }
 
 impl BatchResults {
-    fn new(parts: usize) -> Self {
-        Self { results: vec![PartResult::Failed(Resp::Nil); parts], bytes: 0, written: Vec::new() }
+    fn new(parts: usize, may_write: bool) -> Self {
+        let results = vec![PartResult::Failed(Resp::Nil); parts];
+        Self { results, bytes: 0, may_write, written: Vec::new() }
     }
 
     fn record(&mut self, group: &PartGroup, result: GroupResult, memory: &mut MemoryTracker) {
@@ -175,17 +204,25 @@ impl BatchResults {
                 (_, PartResult::Command(_, written)) => self.written.append(written),
                 _ => {}
             }
-            if let PartResult::Step(outcome) = &part_result
-                && let bytes @ 1.. = outcome.returned_bytes()
-            {
-                self.bytes += bytes;
-                if self.bytes > REPLY_BYTES_MAX {
-                    part_result = PartResult::Failed(reply_too_large());
-                } else if self.bytes > FREE_VALUE_BYTES_MAX && !memory.try_add(bytes) {
-                    part_result = PartResult::Failed(NO_MEMORY_FOR_REPLY);
-                }
-            }
-            self.results[*index] = part_result;
+
+            let is_error = matches!(part_result, PartResult::Failed(_));
+            let charged = self.charge(if is_error { 0 } else { part_result.size_bytes() }, memory);
+            self.results[*index] = charged.map_or_else(PartResult::Failed, |()| part_result);
+        }
+    }
+
+    /// Counts the bytes that a part returns. Only a batch that writes nothing may refuse them.
+    fn charge(&mut self, bytes: usize, memory: &mut MemoryTracker) -> Result<(), Resp> {
+        self.bytes += bytes;
+        if bytes == 0 || self.bytes <= FREE_VALUE_BYTES_MAX {
+            Ok(())
+        } else if self.may_write {
+            memory.add(bytes);
+            Ok(())
+        } else if self.bytes > REPLY_BYTES_MAX {
+            Err(reply_too_large(REPLY_BYTES_MAX))
+        } else {
+            memory.try_add(bytes).then_some(()).ok_or(NO_MEMORY_FOR_REPLY)
         }
     }
 
@@ -197,10 +234,25 @@ impl BatchResults {
         let mut results = self.results.into_iter();
         let mut replies = Vec::with_capacity(plans.len());
         for plan in plans {
-            replies.push(build_reply(plan, &mut results));
+            replies.push(match plan {
+                // A slot that has failed must not hide the values that another one has deleted.
+                ValuePlan::Steps(steps, ReplyKind::Values) if !self.written.is_empty() => {
+                    Resp::Array(results.by_ref().take(steps.len()).map(value_or_error).collect())
+                }
+                _ => build_reply(plan, &mut results),
+            });
             yield_if_due().await;
         }
         PlanReplies { replies, failure, written: self.written }
+    }
+}
+
+/// One item of the reply to `MGET`.
+fn value_or_error(result: PartResult) -> Resp {
+    match result {
+        PartResult::Step(outcome) => string(outcome.previous).into(),
+        PartResult::Failed(error) => error,
+        PartResult::Command(..) | PartResult::Script(_) => StoreError::OutcomeUnknown.into(),
     }
 }
 

@@ -203,7 +203,8 @@ impl ValueOverlay {
         (self.size_bytes <= bytes_max).then_some(()).ok_or_else(|| Resp::error(text()))
     }
 
-    fn bytes_max(&self) -> usize {
+    /// The limit for its keys and values, and again for the replies of the commands that run on it.
+    pub(super) fn bytes_max(&self) -> usize {
         self.slot.as_ref().map_or(0, |slot| slot.bytes_max).max(OVERLAY_BYTES_MAX)
     }
 

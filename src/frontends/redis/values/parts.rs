@@ -4,11 +4,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{ValueCall, ValueOverlay};
 use crate::commands::{self, CommandKind, RedisCommand};
-use crate::errors::SYNTAX;
+use crate::errors::{SYNTAX, is_reply_refused, reply_too_large};
 use crate::remote::RemoteReply;
 use crate::resp::Resp;
 use crate::script::{RemoteCall, ScriptEffects};
-use orbweb_protocol::value::{Layout, StepOutcome, ValueKey, ValueStep};
+use orbweb_protocol::value::{Layout, StepOutcome, StepStatus, ValueEdit, ValueKey, ValueStep};
 
 /// A command with a read-modify-write plan. The node that runs it builds the plan again.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -85,6 +85,20 @@ impl PlanPart {
         }
     }
 
+    /// Whether it may change a key.
+    pub(super) fn may_write(&self) -> bool {
+        !matches!(self, Self::Step(step) if !step.writes())
+    }
+
+    /// Whether its result may have values or members.
+    pub(super) fn may_return_data(&self) -> bool {
+        match self {
+            Self::Step(ValueStep { edit: ValueEdit::Collection(op), .. }) => !op.may_grow(),
+            Self::Step(step) => step.return_previous,
+            Self::Command(..) | Self::Script(_) | Self::Database(_) => true,
+        }
+    }
+
     /// Like [`Self::keys`], with those that a script declares, and may not use.
     pub(crate) fn declared_keys(&self) -> &[ValueKey] {
         if let Self::Script(call) = self { &call.keys } else { self.keys() }
@@ -107,7 +121,8 @@ pub(super) fn as_steps(parts: &[PlanPart]) -> Option<Vec<ValueStep>> {
         .collect()
 }
 
-/// Runs parts on an overlay that has all their keys, or can load them. It may take long.
+/// Runs parts on an overlay that has all their keys, or can load them. It may take long. It fails if their results are too
+/// large: once the overlay is committed, they may be the only copy of the data.
 pub(crate) fn run_parts(
     parts: Vec<PlanPart>,
     layout: &Layout,
@@ -116,10 +131,14 @@ pub(crate) fn run_parts(
 ) -> Result<Vec<PartResult>, RemoteReply> {
     // The limits of a request are the only ones for a single command.
     let is_limited = !matches!(parts[..], [PlanPart::Step(_)]);
+    let mut returned_bytes = 0;
+
     let run = |part: PlanPart| {
         if !part.keys().iter().all(|key| values.try_load(key)) {
             return Err(RemoteReply::Declined);
         }
+
+        let is_read = !part.may_write();
         let result = match part {
             PlanPart::Step(step) => PartResult::Step(values.run(&step)),
             PlanPart::Script(call) => PartResult::Script(run_script(call, values)?),
@@ -147,7 +166,19 @@ pub(crate) fn run_parts(
         if is_limited {
             values.check_size().map_err(RemoteReply::Failed)?;
         }
-        Ok(result)
+
+        returned_bytes += result.size_bytes();
+        let is_cut_off =
+            is_read && matches!(&result, PartResult::Step(it) if it.status == StepStatus::TooLong);
+        match result {
+            PartResult::Command(error, _) if is_reply_refused(&error) => {
+                Err(RemoteReply::Failed(error))
+            }
+            _ if is_cut_off || returned_bytes > values.bytes_max() => {
+                Err(RemoteReply::Failed(reply_too_large(values.bytes_max())))
+            }
+            result => Ok(result),
+        }
     };
     parts.into_iter().map(run).collect()
 }

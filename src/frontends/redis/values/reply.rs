@@ -95,7 +95,8 @@ impl ReplyKind {
     }
 }
 
-fn string(value: Option<StoredValue>) -> Option<Bytes> {
+/// The bytes of a value, if it is a string.
+pub(super) fn string(value: Option<StoredValue>) -> Option<Bytes> {
     value.filter(|value| value.kind().is_none()).map(|value| value.bytes)
 }
 

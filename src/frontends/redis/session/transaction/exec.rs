@@ -3,6 +3,7 @@
 //!
 //! Otherwise each of those splits the transaction into segments. All watched keys are checked with the first segment. A
 //! later segment rechecks those that it uses or whose slot it writes to, unless an earlier segment has written them.
+//! It doesn't run after a read whose reply was refused, because it might delete what the client hasn't got.
 mod at_owner;
 
 use std::collections::BTreeMap;
@@ -10,12 +11,14 @@ use std::collections::BTreeMap;
 use super::QueuedCommand;
 use crate::cluster_wide::ClusterWideCommand;
 use crate::commands::CommandKind;
-use crate::errors::{REPLY_BYTES_MAX, is_layout_changed, reply_too_large};
+use crate::errors::{
+    NO_MEMORY_FOR_REPLY, REPLY_BYTES_MAX, is_layout_changed, is_reply_refused, reply_too_large,
+};
 use crate::resp::Resp;
 use crate::session::RedisSession;
 use crate::values::{
-    PlanReplies, ValueCall, ValuePlan, WatchedKeys, parse_database, plan_in_steps,
-    record_partial_write, reserve_for_keys, run_plans, watched_in_same_slots,
+    PlanReplies, ValueCall, ValuePlan, WatchedKeys, is_memory_exhausted, parse_database,
+    plan_in_steps, record_partial_write, reserve_for_keys, run_plans, watched_in_same_slots,
 };
 use orbweb_ports::yield_if_due;
 use orbweb_protocol::value::{KeySpace, ValueGuard};
@@ -41,7 +44,7 @@ pub(super) async fn run_queued(
         Ok(memory) => memory,
         Err(error) => return error,
     };
-    let mut exec = Exec { session, memory, watched, replies: Vec::new(), bytes: 0 };
+    let mut exec = Exec { session, memory, watched, replies: Vec::new(), session_bytes: 0 };
     let Err(reason) = exec.run(queued).await else { return Resp::Array(exec.replies) };
     let has_side_effects = queued[..exec.replies.len()].iter().any(QueuedCommand::has_side_effects);
     if !has_side_effects {
@@ -61,7 +64,7 @@ pub(super) async fn run_queued(
 /// Why a transaction stops early.
 enum AbortReason {
     WatchedKeyChanged,
-    /// The cluster couldn't run the commands that a watched key guards.
+    /// The cluster couldn't run the commands that a watched key guards, or the replies have reached a limit.
     Failed(Resp),
 }
 
@@ -73,8 +76,8 @@ struct Exec<'a> {
     /// The watched keys that the transaction hasn't written yet.
     watched: WatchedKeys,
     replies: Vec<Resp>,
-    /// The total size of the replies.
-    bytes: usize,
+    /// The total size of the replies of [`Self::execute_in_session`].
+    session_bytes: usize,
 }
 
 impl Exec<'_> {
@@ -146,9 +149,15 @@ impl Exec<'_> {
         for key in &written {
             self.watched.remove(key);
         }
+
+        let refusal = replies.iter().find(|reply| is_reply_refused(reply)).cloned();
         let mut plan_replies = replies.into_iter();
         for queued in segment {
             yield_if_due().await;
+            if queued.splits_transaction() {
+                self.check_replies(refusal.as_ref())?;
+            }
+
             let reply = match queued.command.kind {
                 CommandKind::Read(_) | CommandKind::Write(_) => {
                     let Some(reply) = plan_replies.next() else { continue };
@@ -159,19 +168,38 @@ impl Exec<'_> {
                 CommandKind::Script => {
                     let script_reply =
                         self.session.run_script(&queued.args(), &mut self.watched).await;
-                    script_reply.ok_or(AbortReason::WatchedKeyChanged)?
+                    let reply = script_reply.ok_or(AbortReason::WatchedKeyChanged)?;
+                    self.memory.add(reply.encoded_size());
+                    reply
                 }
-                _ => self.session.execute(queued.command, &queued.args()).await,
+                _ => self.execute_in_session(queued).await,
             };
+            if matches!(queued.command.kind, CommandKind::ClusterWide(_))
+                && is_reply_refused(&reply)
+            {
+                return Err(AbortReason::Failed(reply));
+            }
+
             if let CommandKind::ClusterWide(ClusterWideCommand::Flush { all }) = queued.command.kind
                 && !matches!(reply, Resp::Error(_))
             {
                 let flushed = KeySpace::Database(self.session.database);
                 self.watched.retain(|key, _| !all && key.space() != flushed);
             }
-            self.push(reply);
+            self.replies.push(reply);
         }
         Ok(())
+    }
+
+    /// Ends the transaction if a reply was refused, or if the node has no memory for more.
+    fn check_replies(&mut self, refusal: Option<&Resp>) -> Result<(), AbortReason> {
+        match refusal {
+            Some(error) => Err(AbortReason::Failed(error.clone())),
+            None if is_memory_exhausted(&mut self.memory) => {
+                Err(AbortReason::Failed(NO_MEMORY_FOR_REPLY))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Builds a plan for each key-value command.
@@ -219,11 +247,14 @@ impl Exec<'_> {
             .collect()
     }
 
-    /// Adds the next reply. Once the total size exceeds the limit, errors replace large replies.
-    fn push(&mut self, reply: Resp) {
+    /// Runs a command that is neither a key-value command nor a script. Once the replies of such commands exceed the
+    /// limit, errors replace the large ones.
+    async fn execute_in_session(&mut self, queued: &QueuedCommand) -> Resp {
+        let reply = self.session.execute(queued.command, &queued.args()).await;
         let bytes = reply.encoded_size();
-        self.bytes += bytes;
-        let fits = self.bytes <= REPLY_BYTES_MAX || bytes <= SMALL_REPLY_BYTES;
-        self.replies.push(if fits { reply } else { reply_too_large() });
+        self.session_bytes += bytes;
+
+        let fits = self.session_bytes <= REPLY_BYTES_MAX || bytes <= SMALL_REPLY_BYTES;
+        if fits { reply } else { reply_too_large(REPLY_BYTES_MAX) }
     }
 }

@@ -74,9 +74,9 @@ impl Exec<'_> {
                 ReplySource::Plan(plan) => build_reply(&plan, &mut results),
                 ReplySource::Part => self.reply_of_part(results.next()).await,
                 ReplySource::Ready(reply) => reply,
-                ReplySource::Session => self.session.execute(queued.command, &queued.args()).await,
+                ReplySource::Session => self.execute_in_session(queued).await,
             };
-            self.push(reply);
+            self.replies.push(reply);
             yield_if_due().await;
         }
         Ok(true)
