@@ -46,11 +46,8 @@ pub(super) struct RedisCopyFlags {
     /// Copy only the keys that match this pattern, such as 'session:*'
     #[arg(long = "match", value_name = "PATTERN", default_value = "*")]
     pattern: String,
-    /// Don't overwrite keys that the target has. Use this once applications write to the target
-    #[arg(long)]
-    keep_existing: bool,
     /// Also delete the target's keys that match the pattern and that the source doesn't have
-    #[arg(long, conflicts_with = "keep_existing")]
+    #[arg(long)]
     delete: bool,
     /// How long to retry while a server is unreachable, busy or full
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = humantime::parse_duration)]
@@ -130,13 +127,12 @@ struct Entry<'a> {
 }
 
 impl Entry<'_> {
-    fn set_command(&self, keep_existing: bool) -> Command {
+    fn set_command(&self) -> Command {
         let mut set = vec!["SET".into(), self.key.clone(), self.value.clone()];
         if let Some(expires_at) = self.expires_at {
             let ttl_ms = expires_at.saturating_duration_since(Instant::now()).as_millis().max(1);
             set.extend(["PX".into(), ttl_ms.to_string().into()]);
         }
-        set.extend(keep_existing.then(|| "NX".into()));
         set
     }
 }
@@ -231,12 +227,10 @@ impl RedisCopy<'_> {
             features: self.features,
             target: &mut self.target,
             collection,
-            keep_existing: self.flags.keep_existing,
         };
         let key = collection.key;
         match copy.run().with_context(|| format!("the key {}", report::quote(key)))? {
             Copied::Yes => self.report.copied += 1,
-            Copied::Kept => self.report.kept += 1,
             Copied::Gone => {}
             Copied::LeftOut(reason) => self.report.leave_out(key, reason)?,
         }
@@ -267,11 +261,7 @@ impl RedisCopy<'_> {
                 _ => {}
             }
         }
-        let replies =
-            self.target.run(&entries, |entry| entry.set_command(self.flags.keep_existing))?;
-        let kept = replies.iter().filter(|reply| **reply == Resp::Nil).count();
-        self.report.kept += kept;
-        self.report.copied += replies.len() - kept;
+        self.report.copied += self.target.run(&entries, Entry::set_command)?.len();
         Ok(())
     }
 

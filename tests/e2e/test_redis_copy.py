@@ -53,9 +53,9 @@ async def test_a_copy_keeps_ttls_lists_the_rest_and_can_be_repeated() -> None:
         old.delete("k11")
         new.set("k1", "new")
         new.delete("k10")
-        done = await copy(*urls, "--match", "k1*", "--keep-existing")
-        assert done.returncode == 0 and "Copied 1 keys, kept 609 " in done.stdout, done
-        assert new.mget("k1", "k10", "k11") == [b"new", b"old", b"v11"]
+        done = await copy(*urls, "--match", "k1*")
+        assert done.returncode == 0 and "Copied 610 keys." in done.stdout, done
+        assert new.mget("k1", "k10", "k11") == [b"old", b"old", b"v11"]
         new.set("other", 1)
         done = await copy(*urls, "--match", "k1*", "--delete")
         assert "Copied 610 keys, deleted 1." in done.stdout, done
@@ -88,15 +88,13 @@ async def test_collections_are_copied_whole_and_replace_those_of_the_target() ->
             ranking = it.zrange("ranking", 0, -1, withscores=True)
             return [it.hgetall("user:}1"), it.smembers("{online}users"), it.lrange("queues:default", 0, -1), ranking]
 
-        for flags, summary in [((), "Copied 4 keys."), (("--keep-existing",), "Copied 0 keys, kept 4 ")]:
-            done = await copy(*urls, *flags)
-            assert done.returncode == 0 and summary in done.stdout, done
-            assert contents(new) == contents(old) and new.dbsize() == 4
-            assert 1300 < new.ttl("ranking") <= 1440 and new.ttl("queues:default") == -1
+        done = await copy(*urls)
+        assert done.returncode == 0 and "Copied 4 keys." in done.stdout, done
+        assert contents(new) == contents(old) and new.dbsize() == 4
+        assert 1300 < new.ttl("ranking") <= 1440 and new.ttl("queues:default") == -1
 
 
-@pytest.mark.parametrize("flags", [(), ("--keep-existing",)], ids=["replace", "keep"])
-async def test_small_collections_are_copied_in_batches(flags: tuple[str, ...]) -> None:
+async def test_small_collections_are_copied_in_batches() -> None:
     async with redis_cluster(2) as c, redis_server() as server:
         old, new = client(server.port), client(c[1].redis_port)
         with old.pipeline(transaction=False) as commands:
@@ -105,13 +103,13 @@ async def test_small_collections_are_copied_in_batches(flags: tuple[str, ...]) -
                 commands.sadd(f"s}}{n}", n).rpush(f"queues:{n}", n, n).zadd(f"z{n}", {"a": n / 7})
             commands.config_resetstat().execute()
         new.set("s}1", "another type")
-        done = await copy(url(server.port), url(c[0].redis_port), *flags)
-        assert done.stdout == ("Copied 399 keys, kept 1 that the target had.\n" if flags else "Copied 400 keys.\n")
+        done = await copy(url(server.port), url(c[0].redis_port))
+        assert done.stdout == "Copied 400 keys.\n"
         assert old.info("stats")["total_reads_processed"] < 100
         assert list(new.hgetall("h7").items()) == [(b"b", b"7"), (b"a", b"1")] and 1300 < new.ttl("h7") <= 1440
         assert (new.smembers("s}7"), new.lrange("queues:7", 0, -1)) == ({b"7"}, [b"7", b"7"])
         assert (new.zscore("z3", "a"), new.ttl("z3"), new.dbsize()) == (3 / 7, -1, 400)
-        assert new.type("s}1") == (b"string" if flags else b"set")
+        assert new.type("s}1") == b"set"
 
 
 async def test_large_members_are_copied_from_a_server_that_does_not_report_memory() -> None:

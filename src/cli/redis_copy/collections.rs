@@ -26,8 +26,6 @@ const ATTEMPTS_MAX: usize = 5;
 /// The result of copying a collection.
 pub(super) enum Copied {
     Yes,
-    /// The target has the key, and keeps it.
-    Kept,
     /// It has expired or was deleted.
     Gone,
     LeftOut(&'static str),
@@ -58,7 +56,6 @@ pub(super) struct CollectionCopy<'a> {
     pub(super) features: Features,
     pub(super) target: &'a mut Server,
     pub(super) collection: SourceCollection<'a>,
-    pub(super) keep_existing: bool,
 }
 
 impl CollectionCopy<'_> {
@@ -69,8 +66,6 @@ impl CollectionCopy<'_> {
         let deleted = self.target.call(command("DEL", &temporary));
         if let Some(outcome) = outcome? {
             return deleted.map(|_| outcome);
-        } else if self.keep_existing {
-            return Ok(Copied::LeftOut("too large to be added in one step"));
         }
         // No other name is in the key's slot, and the collection is too large to be moved between slots. So the
         // pages go to the key itself.
@@ -83,11 +78,6 @@ impl CollectionCopy<'_> {
 
     /// Returns `None` if the target refuses to copy the upload to the key.
     fn copy_through(&mut self, upload: &Bytes) -> anyhow::Result<Option<Copied>> {
-        if self.keep_existing
-            && self.target.call(command("EXISTS", self.collection.key))? == Resp::Integer(1)
-        {
-            return Ok(Some(Copied::Kept));
-        }
         let mut stop = Stop::UploadDamaged;
         for _ in 0..ATTEMPTS_MAX {
             self.target.call(command("DEL", upload))?;
@@ -211,15 +201,10 @@ impl CollectionCopy<'_> {
             _ => return Ok(Some(Copied::Gone)),
         };
         self.target.call(set_ttl)?;
-        let mut copy = vec!["COPY".into(), upload.clone(), key.clone()];
-        copy.extend((!self.keep_existing).then(|| "REPLACE".into()));
+
+        let copy = vec!["COPY".into(), upload.clone(), key.clone(), "REPLACE".into()];
         let publish = if upload == key { command("EXISTS", key) } else { copy };
-        if self.target.call(publish)? == Resp::Integer(1) {
-            return Ok(Some(Copied::Yes));
-        }
-        let is_kept =
-            self.keep_existing && self.target.call(command("EXISTS", key))? == Resp::Integer(1);
-        Ok(is_kept.then_some(Copied::Kept))
+        Ok((self.target.call(publish)? == Resp::Integer(1)).then_some(Copied::Yes))
     }
 }
 

@@ -24,7 +24,6 @@ pub(super) struct Report<'a> {
     /// The source's database that is being copied.
     pub(super) database: u32,
     pub(super) copied: usize,
-    pub(super) kept: usize,
     pub(super) deleted: usize,
     /// The number of keys that were left out, by reason.
     left_out: BTreeMap<String, usize>,
@@ -34,7 +33,7 @@ pub(super) struct Report<'a> {
 impl<'a> Report<'a> {
     pub(super) fn new(out: &'a mut dyn Write) -> Self {
         let (left_out, progress_at) = (BTreeMap::new(), Instant::now());
-        Self { out, database: 0, copied: 0, kept: 0, deleted: 0, left_out, progress_at }
+        Self { out, database: 0, copied: 0, deleted: 0, left_out, progress_at }
     }
 
     pub(super) fn leave_out(&mut self, key: &[u8], reason: &str) -> anyhow::Result<()> {
@@ -50,7 +49,7 @@ impl<'a> Report<'a> {
     pub(super) fn progress(&mut self, total_keys: u64) {
         if self.progress_at <= Instant::now() {
             self.progress_at = Instant::now() + PROGRESS_INTERVAL;
-            let done = self.copied + self.kept + self.left_out.values().sum::<usize>();
+            let done = self.copied + self.left_out.values().sum::<usize>();
             print_stderr(&format!(
                 "db{}: {done} keys done; the source has {total_keys}",
                 self.database
@@ -60,7 +59,6 @@ impl<'a> Report<'a> {
 
     pub(super) fn summary(&mut self) -> anyhow::Result<()> {
         let mut parts = vec![format!("Copied {} keys", self.copied)];
-        parts.extend((self.kept > 0).then(|| format!("kept {} that the target had", self.kept)));
         parts.extend((self.deleted > 0).then(|| format!("deleted {}", self.deleted)));
         let left_out = self.left_out.iter();
         parts.extend(left_out.map(|(reason, count)| format!("left out {count} ({reason})")));

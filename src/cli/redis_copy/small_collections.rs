@@ -11,8 +11,8 @@ use orbweb_protocol::collection::CollectionKind::{Hash, List, Set, SortedSet};
 use orbweb_protocol::value::STEP_OVERHEAD_BYTES;
 use orbweb_redis::resp::Resp;
 
-/// The maximum number of commands that write one collection. Each has the key, or a name that is slightly longer.
-const COMMANDS_MAX: usize = 6;
+/// The maximum number of commands that write one collection. Each has the key.
+const COMMANDS_MAX: usize = 3;
 
 /// A collection with all its members.
 struct WholeCollection<'a> {
@@ -27,14 +27,13 @@ impl RedisCopy<'_> {
         &mut self,
         batch: &[SourceCollection<'_>],
     ) -> anyhow::Result<()> {
-        let batch = self.without_kept(batch)?;
-        let Some(replies) = unless_too_large(self.source.run(&batch, read_all))? else {
+        let Some(replies) = unless_too_large(self.source.run(batch, read_all))? else {
             // The estimates of their sizes were far too low.
-            return batch.into_iter().try_for_each(|it| self.large_collection(it));
+            return batch.iter().copied().try_for_each(|it| self.large_collection(it));
         };
-        let ttls = self.source.run(&batch, |it| command("PTTL", it.key))?;
+        let ttls = self.source.run(batch, |it| command("PTTL", it.key))?;
         let (now, mut wholes, mut large) = (Instant::now(), Vec::new(), Vec::new());
-        for ((source, reply), ttl) in batch.into_iter().zip(replies).zip(ttls) {
+        for ((source, reply), ttl) in batch.iter().copied().zip(replies).zip(ttls) {
             match (members::items(reply), ttl) {
                 (None, _) => self.report.leave_out(source.key, TYPE_CHANGED)?,
                 (Some(items), Resp::Integer(ttl_ms @ -1..)) if !items.is_empty() => {
@@ -61,21 +60,6 @@ impl RedisCopy<'_> {
         large.into_iter().try_for_each(|it| self.large_collection(it))
     }
 
-    /// With `--keep-existing`, drops the collections whose keys the target has.
-    fn without_kept<'a>(
-        &mut self,
-        batch: &[SourceCollection<'a>],
-    ) -> anyhow::Result<Vec<SourceCollection<'a>>> {
-        if !self.flags.keep_existing {
-            return Ok(batch.to_vec());
-        }
-        let counts = self.target.run(batch, |it| command("EXISTS", it.key))?;
-        let absent = batch.iter().zip(counts).filter(|(_, count)| *count == Resp::Integer(0));
-        let absent: Vec<_> = absent.map(|(collection, _)| *collection).collect();
-        self.report.kept += batch.len() - absent.len();
-        Ok(absent)
-    }
-
     fn without_field_ttls<'a>(
         &mut self,
         wholes: Vec<WholeCollection<'a>>,
@@ -95,34 +79,16 @@ impl RedisCopy<'_> {
     }
 
     fn write_whole(&mut self, wholes: &[WholeCollection<'_>]) -> anyhow::Result<()> {
-        if !self.flags.keep_existing {
-            self.target
-                .transaction(|| wholes.iter().flat_map(|it| it.replace(it.source.key)).collect())?;
-            self.report.copied += wholes.len();
-            return Ok(());
-        }
-        // An application may create a key at any moment. `COPY` checks that in the same step.
-        let temporary: Vec<_> =
-            wholes.iter().map(|it| members::temporary_key(it.source.key)).collect();
-        let pairs = || wholes.iter().zip(&temporary);
-        let replies = self.target.transaction(|| {
-            let uploads = pairs().flat_map(|(whole, temporary)| whole.replace(temporary));
-            let copies = pairs().map(|(whole, temporary)| {
-                vec!["COPY".into(), temporary.clone(), whole.source.key.clone()]
-            });
-            uploads.chain(copies).chain(temporary.iter().map(|key| command("DEL", key))).collect()
-        })?;
-        let copies = replies.iter().rev().skip(wholes.len()).take(wholes.len());
-        let copied = copies.filter(|reply| **reply == Resp::Integer(1)).count();
-        self.report.copied += copied;
-        self.report.kept += wholes.len() - copied;
+        self.target.transaction(|| wholes.iter().flat_map(WholeCollection::replace).collect())?;
+        self.report.copied += wholes.len();
         Ok(())
     }
 }
 
 impl WholeCollection<'_> {
-    /// The commands that give a key this value.
-    fn replace(&self, key: &Bytes) -> impl Iterator<Item = Command> + use<> {
+    /// The commands that give its key this value.
+    fn replace(&self) -> impl Iterator<Item = Command> + use<> {
+        let key = self.source.key;
         let ttl = self.expires_at.map(|at| at.saturating_duration_since(Instant::now()));
         [command("DEL", key), members::add_command(self.source.kind, key, &self.items)]
             .into_iter()
