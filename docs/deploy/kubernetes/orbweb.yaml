@@ -10,7 +10,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: orbweb
     app.kubernetes.io/name: orbweb
-    app.kubernetes.io/version: 0.7.0
+    app.kubernetes.io/version: 0.8.0
 spec:
   maxUnavailable: 1
   selector:
@@ -25,7 +25,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: orbweb
     app.kubernetes.io/name: orbweb
-    app.kubernetes.io/version: 0.7.0
+    app.kubernetes.io/version: 0.8.0
 data:
   orbweb.toml: |
     [token]
@@ -44,7 +44,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: orbweb
     app.kubernetes.io/name: orbweb
-    app.kubernetes.io/version: 0.7.0
+    app.kubernetes.io/version: 0.8.0
 spec:
   selector:
     app.kubernetes.io/name: orbweb
@@ -62,7 +62,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: orbweb
     app.kubernetes.io/name: orbweb
-    app.kubernetes.io/version: 0.7.0
+    app.kubernetes.io/version: 0.8.0
     app.kubernetes.io/component: peers
     orbweb/job: orbweb
 spec:
@@ -83,7 +83,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: orbweb
     app.kubernetes.io/name: orbweb
-    app.kubernetes.io/version: 0.7.0
+    app.kubernetes.io/version: 0.8.0
   annotations:
     # Distinguishes the clusters of one release, if it has this chart under several aliases.
     orbweb/chart: orbweb
@@ -104,7 +104,7 @@ spec:
       labels:
         app.kubernetes.io/instance: orbweb
         app.kubernetes.io/name: orbweb
-        app.kubernetes.io/version: 0.7.0
+        app.kubernetes.io/version: 0.8.0
       annotations:
         # The chart makes another text of other values, so that a change of the configuration restarts the nodes.
         checksum/values: fee8691c4c9a441a20118d6665891d105020ac05f5233710594924edaf714d2f
@@ -140,7 +140,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: orbweb
-          image: orbweb:0.7.0
+          image: orbweb:0.8.0
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:

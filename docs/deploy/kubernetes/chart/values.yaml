@@ -1,6 +1,6 @@
 # `helm` refuses values that aren't in this file; values.schema.json has their types.
 
-# The image that `Dockerfile` makes. One string works too, such as registry.example.org/orbweb:0.7.0
+# The image that `Dockerfile` makes. One string works too, such as registry.example.org/orbweb:0.8.0
 image:
   repository: orbweb
   # "" = the version of the chart.
