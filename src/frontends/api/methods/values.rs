@@ -219,6 +219,7 @@ impl ApiValues {
             condition => condition,
         };
         fields.reject_unknown()?;
+        check_no_read_was_refused()?;
         let edit = ValueEdit::Set(value.ok_or_else(|| missing_field("value"))?, ttl);
         let outcome = self.0.run_step(ValueStep::new(key, edit).only_if(condition)).await?;
         Ok(WriteResult { done: outcome.is_done() })
@@ -227,6 +228,7 @@ impl ApiValues {
     async fn delete(&self, mut fields: Params<'_>) -> Result<WriteResult, ApiError> {
         let (key, condition) = (self.parse_key(&mut fields).await?, parse_condition(&mut fields)?);
         fields.reject_unknown()?;
+        check_no_read_was_refused()?;
         let outcome =
             self.0.run_step(ValueStep::new(key, ValueEdit::Delete).only_if(condition)).await?;
         Ok(WriteResult { done: outcome.is_done() })
@@ -261,6 +263,17 @@ fn charge_read_budget(bytes: usize) -> Result<(), ApiError> {
 }
 
 /// A TTL of 0 is refused, so that a lock whose TTL was rounded down to 0 isn't held forever.
+/// A later command of a batch must not remove a value that its caller hasn't got.
+fn check_no_read_was_refused() -> Result<(), ApiError> {
+    if READ_BYTES.try_with(Cell::get).unwrap_or(0) <= VALUES_READ_BYTES_MAX {
+        return Ok(());
+    }
+    Err(ApiError::LimitExceeded(
+        "not run, because the request has read too many values: send it in a separate request"
+            .to_owned(),
+    ))
+}
+
 fn parse_ttl(fields: &mut Params<'_>) -> Result<Ttl, ApiError> {
     match fields.nullable("ttl_ms")? {
         None => Ok(Ttl::Infinite),

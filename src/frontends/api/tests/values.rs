@@ -103,6 +103,22 @@ async fn an_invalid_call_returns_an_error_and_changes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_batch_removes_no_value_that_it_has_refused_to_return() {
+    let node = node();
+    node.call("value_set", json!({"key": "k", "value": "a"})).await;
+    let commands = json!([
+        {"value_get": {"key": "long"}},
+        {"value_get": {"key": "k"}},
+        {"value_delete": {"key": "k"}},
+        {"value_set": {"key": "k", "value": "b"}},
+    ]);
+
+    let replies = &node.call("batch", json!({ "commands": commands })).await["replies"];
+    assert!((0..4).all(|index| replies[index]["error"]["code"] == 106), "{replies}");
+    assert_results(&node, &[("get", json!({}), json!({"found": true, "value": "a"}))]).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_commands_of_one_request_share_a_read_budget() {
     let node = node();
     node.call("value_set", json!({"key": "k", "value": "a"})).await;
