@@ -121,6 +121,24 @@ struct TokenHeader<'a> {
     crit: Option<&'a RawValue>,
 }
 
+/// The key that has signed a token.
+#[derive(Clone, Copy)]
+struct Signer {
+    source: KeySource,
+    purpose: Option<TokenPurpose>,
+}
+
+/// Where a key comes from, which says who else trusts it.
+#[derive(Clone, Copy)]
+enum KeySource {
+    /// A secret in the configuration.
+    Secret,
+    /// A public key in the configuration. It is the backend's own, or that of an identity provider.
+    PublicKey,
+    /// The JWKS. An identity provider signs the tokens of many applications with these keys.
+    Jwks,
+}
+
 /// The claims of a token of either kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Token {
@@ -150,7 +168,7 @@ pub struct TokenVerifier {
     pub keys: Vec<Key>,
     /// The keys fetched from a JWKS endpoint.
     pub jwks: Option<KeySet>,
-    /// A value that the `aud` claim must contain, if set.
+    /// A value that the `aud` claim must contain. Without one, no token of an identity provider may name an application.
     pub audience: Option<String>,
     /// The required value of the `iss` claim, if set.
     pub issuer: Option<String>,
@@ -169,10 +187,10 @@ impl TokenVerifier {
     /// Verifies a token's signature, times, audience and issuer, and returns its claims. `now` is in seconds since the
     /// Unix epoch.
     pub fn decode(&self, token: &str, now: u64) -> Result<Token, TokenError> {
-        let (claims, purpose) = self.verify_signature(token)?;
+        let (claims, Signer { source, purpose }) = self.verify_signature(token)?;
         let json = decode_part(claims, "claims")?;
         let claims: RawClaims<'_> = parse_part(&json, "claims")?;
-        claims.validate(self, now)?;
+        claims.validate(self, source, now)?;
         match claims.parse_channel()? {
             Some(channel) => {
                 Ok(Token::Subscription(claims.subscription_claims(channel, &json, now)?))
@@ -220,11 +238,8 @@ impl TokenVerifier {
         self.private_prefix.as_ref().is_some_and(|prefix| channel.starts_with(prefix.as_str()))
     }
 
-    /// Verifies a token's signature. Returns the claims, still encoded, and the key's purpose.
-    fn verify_signature<'a>(
-        &self,
-        token: &'a str,
-    ) -> Result<(&'a str, Option<TokenPurpose>), TokenError> {
+    /// Verifies a token's signature. Returns the claims, still encoded, and the key that has signed them.
+    fn verify_signature<'a>(&self, token: &'a str) -> Result<(&'a str, Signer), TokenError> {
         let parts = token.rsplit_once('.');
         let parts = parts
             .and_then(|(signed, signature)| Some((signed, signature, signed.split_once('.')?)));
@@ -249,10 +264,17 @@ impl TokenVerifier {
         if let Some(first) = signers.next() {
             // The same key may be configured a second time, for both kinds of token.
             let purpose = first.purpose.filter(|_| signers.all(|key| key.purpose.is_some()));
-            return Ok((claims, purpose));
+            let source = if first.algorithm.is_symmetric() {
+                KeySource::Secret
+            } else {
+                KeySource::PublicKey
+            };
+            return Ok((claims, Signer { source, purpose }));
         }
         match self.jwks.as_ref().map(|set| set.check_signature(&alg, kid.as_deref(), verifies)) {
-            Some(SignatureCheck::Valid) => Ok((claims, None)),
+            Some(SignatureCheck::Valid) => {
+                Ok((claims, Signer { source: KeySource::Jwks, purpose: None }))
+            }
             Some(SignatureCheck::Pending) => Err(TokenError::Fetching),
             Some(SignatureCheck::Unreachable) => Err(TokenError::Unreachable),
             Some(SignatureCheck::Invalid) | None => Err(self.signature_error(&alg)),

@@ -9,8 +9,8 @@ use serde_json::value::RawValue;
 use orbweb_centrifuge::{Filter, FilterError, FilterNode};
 use orbweb_runtime::memory::MemoryBudget;
 
-use super::parse::{parse_claim, parse_part, parse_payload, parse_time, raw_fields};
-use super::{AHEAD_SECONDS_MAX, LEEWAY_SECONDS, Lifetime, TokenError, TokenVerifier};
+use super::parse::{excerpt, parse_claim, parse_part, parse_payload, parse_time, raw_fields};
+use super::{AHEAD_SECONDS_MAX, KeySource, LEEWAY_SECONDS, Lifetime, TokenError, TokenVerifier};
 
 /// Maximum size of a token id in bytes. The session stores the id while the client is connected.
 const ID_BYTES_MAX: usize = 255;
@@ -137,7 +137,8 @@ impl Grant {
 raw_fields! {
     /// Each claim is parsed separately, so that an error can name it.
     pub(super) struct RawClaims {
-        sub exp nbf iat aud iss jti expire_at info b64info meta channels subs channel client server_tags_filter
+        sub exp nbf iat aud azp client_id iss jti expire_at info b64info meta channels subs channel client
+        server_tags_filter
     }
 }
 
@@ -176,7 +177,12 @@ struct BoolValue {
 
 impl RawClaims<'_> {
     /// Validates the claims that both kinds of token have: times, audience and issuer.
-    pub(super) fn validate(&self, verifier: &TokenVerifier, now: u64) -> Result<(), TokenError> {
+    pub(super) fn validate(
+        &self,
+        verifier: &TokenVerifier,
+        source: KeySource,
+        now: u64,
+    ) -> Result<(), TokenError> {
         check_expiry(parse_time("exp", self.exp)?, now)?;
         for (claim, value) in [("nbf", self.nbf), ("iat", self.iat)] {
             let ahead = parse_time(claim, value)?.unwrap_or(0).saturating_sub(now);
@@ -184,18 +190,40 @@ impl RawClaims<'_> {
                 return Err(TokenError::NotYetValid { claim, seconds: ahead });
             }
         }
-        let invalid = |name: &str, expected: &str| {
-            TokenError::Claim(format!("{name} isn't {expected:?}, which token.{name} requires"))
-        };
-        if let Some(expected) = &verifier.audience
-            && !string_or_list(self.aud).contains(expected)
-        {
-            return Err(invalid("audience", expected));
-        }
+
+        self.check_audience(verifier.audience.as_ref(), source)?;
         match &verifier.issuer {
             Some(expected) if string_or_list(self.iss) != [expected.as_str()] => {
-                Err(invalid("issuer", expected))
+                Err(mismatch("issuer", expected))
             }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that the token is meant for this application. The signature of an identity provider doesn't prove that,
+    /// so its token is refused if it names an application, and the node doesn't know its own (RFC 7519, 4.1.3).
+    fn check_audience(
+        &self,
+        expected: Option<&String>,
+        source: KeySource,
+    ) -> Result<(), TokenError> {
+        // Only providers name the OAuth client, and some of their access tokens have no `aud`.
+        let oauth_client = self.azp.or(self.client_id);
+        let is_from_provider = match source {
+            KeySource::Secret => false,
+            KeySource::PublicKey => oauth_client.is_some(),
+            KeySource::Jwks => true,
+        };
+        let audience = if is_from_provider { self.aud.or(oauth_client) } else { self.aud };
+
+        match (expected, audience) {
+            (Some(expected), _) if !string_or_list(audience).contains(expected) => {
+                Err(mismatch("audience", expected))
+            }
+            (None, Some(audience)) if is_from_provider => Err(TokenError::Claim(format!(
+                "set token.audience to your application's id; the token is for {}",
+                excerpt(audience.get())
+            ))),
             _ => Ok(()),
         }
     }
@@ -373,4 +401,9 @@ fn string_or_list(value: Option<&RawValue>) -> Vec<String> {
     let Some(value) = value.map(RawValue::get) else { return Vec::new() };
     let one = serde_json::from_str(value).map(|one: String| vec![one]);
     one.or_else(|_| serde_json::from_str(value)).unwrap_or_default()
+}
+
+/// The error for a claim that differs from the setting `token.NAME`.
+fn mismatch(name: &str, expected: &str) -> TokenError {
+    TokenError::Claim(format!("{name} isn't {expected:?}, which token.{name} requires"))
 }

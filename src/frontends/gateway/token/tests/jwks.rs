@@ -168,3 +168,43 @@ fn a_set_without_a_usable_key_changes_nothing() {
     }
     assert!(verifier(&keys).verify(&sign(Algorithm::EdDsa, Some("a"), &json!({})), 0).is_ok());
 }
+
+#[test]
+fn the_keys_of_a_provider_admit_no_token_for_another_application() {
+    let keys = KeySet::default();
+    keys.update(&jwks(&[ed25519("a")]), BTreeSet::new()).expect("a key");
+    let refusal = |audience: Option<&str>, claims: &Value| {
+        let verifier = TokenVerifier { audience: audience.map(str::to_owned), ..verifier(&keys) };
+        let token = sign(Algorithm::EdDsa, Some("a"), claims);
+        verifier.decode(&token, 0).err().map(|error| error.to_string())
+    };
+
+    for claims in [
+        json!({"aud": "shop"}),
+        json!({"aud": ["account", "shop"], "azp": "app"}),
+        json!({"azp": "shop"}),
+        json!({"client_id": "shop"}),
+        json!({"aud": "shop", "channel": "$orders"}),
+    ] {
+        let reason = refusal(None, &claims).expect("the node doesn't know its application");
+        assert!(reason.contains("set token.audience") && reason.contains("shop"), "{reason}");
+        assert_eq!(refusal(Some("shop"), &claims), None, "{claims}");
+        assert!(refusal(Some("blog"), &claims).is_some(), "{claims}");
+    }
+    assert!(refusal(Some("shop"), &json!({"aud": "billing", "azp": "shop"})).is_some());
+    assert!(refusal(None, &json!({"aud": 7})).is_some());
+    assert_eq!(refusal(None, &json!({"sub": "u"})), None, "it names no application");
+}
+
+#[test]
+fn a_configured_key_needs_an_audience_only_for_the_tokens_of_a_provider() {
+    let is_accepted = |algorithm, claims: &Value| {
+        let keys = vec![key(algorithm, None)];
+        let verifier = TokenVerifier { keys, ..TokenVerifier::default() };
+        verifier.verify(&sign(algorithm, None, claims), 0).is_ok()
+    };
+    let (own, of_provider) = (json!({"aud": "shop"}), json!({"aud": "account", "azp": "blog"}));
+    assert!(is_accepted(Algorithm::EdDsa, &own));
+    assert!(!is_accepted(Algorithm::EdDsa, &of_provider));
+    assert!(is_accepted(Algorithm::Hs256, &of_provider), "only this application has the secret");
+}
