@@ -1,5 +1,6 @@
 //! Provides the information about this node and its cluster that the API reports. Queries other nodes over the links.
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
@@ -30,6 +31,7 @@ use orbweb_members::state::ClusterState;
 use orbweb_membership::absent::Absence;
 use orbweb_membership::snapshot::LiveMember;
 use orbweb_membership::{MemberState, Snapshot};
+use orbweb_protocol::identity::ClusterId;
 use orbweb_protocol::ids::{Incarnation, NodeId, NodeName, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame};
 use orbweb_protocol::time::WallClock;
@@ -50,6 +52,8 @@ const PENDING_QUERIES_MAX: usize = 64;
 /// The implementation of [`NodeContext`] for a running node.
 pub(super) struct LocalNodeContext {
     id: NodeId,
+    pub(super) cluster_name: String,
+    pub(super) data_dir: Option<PathBuf>,
     client_url: String,
     zone: Option<String>,
     slots: u16,
@@ -88,6 +92,8 @@ impl LocalNodeContext {
         let (peers, snapshots) = mesh.unzip();
         Self {
             id: shared.id.clone(),
+            cluster_name: shared.config.cluster.clone(),
+            data_dir: shared.config.data_dir.clone(),
             client_url: shared.client_url.clone(),
             zone: shared.config.zone.clone(),
             slots: shared.config.slots,
@@ -184,6 +190,16 @@ impl LocalNodeContext {
             // The queue has capacity for one response per node. If it is full, this response is surplus.
             let _surplus = caller.try_send((from, report));
         }
+    }
+
+    /// Whether this node has no links, so that it can have no peers.
+    pub(super) fn is_standalone(&self) -> bool {
+        self.snapshots.is_none()
+    }
+
+    /// `None` until this node has founded or joined a cluster.
+    pub(super) fn cluster_id(&self) -> Option<ClusterId> {
+        self.snapshot()?.me()?.metadata.cluster
     }
 
     fn snapshot(&self) -> Option<Arc<Snapshot>> {

@@ -5,6 +5,7 @@ import pathlib
 import re
 
 import cent
+import pytest
 from harness import api, cluster, eventually
 from harness.advice import FEW_CLIENTS, ends_healthy, setting
 from harness.cluster import Cluster
@@ -178,3 +179,61 @@ async def test_a_prisma_url_selects_the_schema_of_the_table() -> None:
         prisma = f"outbox.database={url}?schema=Shop&pgbouncer=true&connection_limit=1"
         async with cluster(1, args=("--set", prisma)) as c:
             assert await eventually(lambda: published(c[0], "long:a"), what="the row is published") == ['"Shop"']
+
+
+async def move_statement(node: Node) -> str:
+    """Waits until the node has found that another cluster owns the table. Returns the SQL that its log offers."""
+    offered = await eventually(lambda: re.search(r"`(SELECT lo_put\(.*?\);)`", node.log), what="the node stands back")
+    return offered[1]
+
+
+async def write_one_by_one(database: Postgres, numbers: range) -> None:
+    """Gives every cluster that reads the table many chances to take a row."""
+    for number in numbers:
+        write(database, range(number, number + 1))
+        await empty(database)
+
+
+@pytest.mark.parametrize("standalone", [False, True], ids=["cluster", "standalone"])
+async def test_a_table_belongs_to_one_cluster_until_an_operator_moves_it(standalone: bool) -> None:
+    """The other cluster has the same name and secret. The nodes' user has only the privileges of the manual."""
+    async with postgres() as database, cluster(0, start=False) as c:
+        make_table(database)
+        database.sql("CREATE ROLE reader LOGIN; GRANT SELECT, UPDATE, DELETE ON orbweb_outbox TO reader")
+        url = database.url.replace("orbweb@", "reader@")
+
+        def alone(name: str) -> Node:
+            args = setting(f"outbox.database={url}", f"data_dir={c.directory}/{name}-data")
+            return c.node(name, join=[], args=args, mesh=not standalone)
+
+        production = await alone("production").start()
+        await write_one_by_one(database, range(1))
+        staging = await alone("staging").start()
+        statement = await move_statement(staging)
+        await write_one_by_one(database, range(1, 10))
+        assert await published(production, CHANNELS[0]) == list(range(10))
+
+        for node in (production, staging):
+            node.terminate()
+            await node.exit_code()
+        write(database, range(10, 11))
+        await staging.start()
+        assert await move_statement(staging) == statement
+        await production.start()
+        await empty(database)
+        assert await published(production, CHANNELS[0]) == list(range(11))
+
+        database.sql(statement)
+        await move_statement(production)
+        await write_one_by_one(database, range(11, 15))
+        assert await published(staging, CHANNELS[0]) == list(range(11, 15))
+
+
+async def test_a_node_without_a_disk_gets_its_table_back_after_a_crash() -> None:
+    async with postgres() as database, cluster(1, args=(*with_table(database), "--dev")) as c:
+        await write_one_by_one(database, range(1))
+        c[0].kill()
+        write(database, range(1, 2))
+        await c[0].start()
+        await eventually(lambda: published(c[0], CHANNELS[0]), within=60, what="the ownership has expired")
+        assert await published(c[0], CHANNELS[0]) == [1]

@@ -3,12 +3,14 @@
 //! and all later ones wait for it.
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::io;
 
 use async_trait::async_trait;
 use futures_util::stream::{StreamExt as _, iter};
 use serde::Deserialize;
 
 use super::lease::ReaderLease;
+use super::ownership::ClusterIdentity;
 
 /// Maximum number of channels whose commands run concurrently.
 const CONCURRENCY_MAX: usize = 32;
@@ -18,6 +20,10 @@ const CONCURRENCY_MAX: usize = 32;
 pub trait OutboxNode: Send + Sync + 'static {
     /// Whether this node is currently the reader: the one node of the cluster that reads the table.
     async fn is_reader(&self) -> bool;
+
+    /// The identity of this node's cluster; `None` until the node has founded or joined one. Fails if the node can't
+    /// store it.
+    async fn cluster(&self) -> io::Result<Option<ClusterIdentity>>;
 
     /// Calls a method of the server API with the parameters in the row `id`.
     async fn call(&self, id: &RowId, method: &str, payload: &str) -> Result<(), CommandFailure>;

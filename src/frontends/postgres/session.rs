@@ -16,9 +16,12 @@ use tokio_postgres::{AsyncMessage, Client};
 
 use super::batch::{BatchOutcome, OutboxRow, RowId};
 use super::lease::ReaderLease;
+use super::owner_record::{OwnerObject, OwnerRecord};
+use super::ownership::{ClusterIdentity, Decision, Ownership};
 use super::row_range::RowRange;
 use super::settings::{OutboxSettings, error_chain};
 use super::statements::Statements;
+use orbweb_protocol::identity::ClusterId;
 use orbweb_runtime::tasks;
 
 /// The timeout of one database request.
@@ -37,6 +40,29 @@ pub enum SessionError {
     /// Another node holds the lock.
     #[error("another node reads the table")]
     Locked,
+    /// Another cluster owns the table.
+    #[error(
+        "the table belongs to another cluster, named {name:?}: remove `outbox.database` here, or move the table to \
+         this cluster with the SQL `{move_statement}`"
+    )]
+    OtherCluster {
+        /// That cluster's name.
+        name: String,
+        /// The SQL that makes this cluster the owner.
+        move_statement: String,
+    },
+    /// The owner record changed between reading and writing it.
+    #[error("the owner of the table has just changed")]
+    OwnerChanged,
+    /// The large object for the owner record has other contents.
+    #[error(
+        "the large object {0} should name the table's owner, but has other contents: if it isn't your application's, \
+         delete it with the SQL `SELECT lo_unlink({0});`, otherwise rename the table"
+    )]
+    InvalidOwner(u32),
+    /// The node can't store its identity.
+    #[error("cannot store the node's id in `data_dir`: {0}")]
+    Identity(#[from] std::io::Error),
     /// The database returned an error, or is unreachable.
     #[error("the database at `outbox.database`: {}", error_chain(.0))]
     Database(#[from] tokio_postgres::Error),
@@ -62,7 +88,16 @@ pub struct DatabaseSession {
     /// The table name as configured, which is the same on all nodes.
     table: String,
     statements: Statements,
+    owner: OwnerObject,
     lease: ReaderLease,
+}
+
+/// The owner of the table as it was read. A table without an owner has neither bytes nor a record.
+struct StoredOwner {
+    bytes: Option<Vec<u8>>,
+    record: Option<OwnerRecord>,
+    /// The database's time, in Unix seconds.
+    now: i64,
 }
 
 impl DatabaseSession {
@@ -87,7 +122,61 @@ impl DatabaseSession {
         let qualified = || settings.schema().map_or(table.clone(), |it| format!("{it}.{table}"));
         let statements = statements.ok_or_else(|| SessionError::NoTable(qualified()))?;
         with_timeout(client.batch_execute(&statements.listen)).await?;
-        Ok(Self { client, new_rows, table, statements, lease: ReaderLease::expired() })
+        let owner = with_timeout(OwnerObject::of_table(&client, &statements.table)).await?;
+        Ok(Self { client, new_rows, table, statements, owner, lease: ReaderLease::expired() })
+    }
+
+    /// Fails unless this cluster owns the table, or can become its owner. It takes no lock, so another cluster doesn't
+    /// delay the owner.
+    pub async fn claim(
+        &self,
+        cluster: &ClusterIdentity,
+        ownership: &mut Ownership,
+    ) -> Result<(), SessionError> {
+        let stored = self.read_owner().await?;
+        match ownership.decide(cluster, stored.record.as_ref(), stored.now) {
+            Decision::Keep => Ok(()),
+            Decision::Write(record) => self.write_owner(&stored, &record).await,
+            Decision::Yield => Err(SessionError::OtherCluster {
+                name: stored.record.map(|record| record.name).unwrap_or_default(),
+                move_statement: self.owner.move_statement(cluster.id),
+            }),
+        }
+    }
+
+    /// Puts this cluster's current id into the owner record, if that has a former one.
+    pub async fn update_owner_id(
+        &self,
+        id: ClusterId,
+        ownership: &Ownership,
+    ) -> Result<(), SessionError> {
+        let stored = self.read_owner().await?;
+        match &stored.record {
+            Some(record) if record.id != id && ownership.is_own(record) => {
+                self.write_owner(&stored, &OwnerRecord { id, ..record.clone() }).await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn read_owner(&self) -> Result<StoredOwner, SessionError> {
+        let (bytes, now) = with_timeout(self.owner.read(&self.client)).await?;
+        let parse =
+            |bytes| OwnerRecord::parse(bytes).ok_or(SessionError::InvalidOwner(self.owner.0));
+        let record = bytes.as_deref().map(parse).transpose()?;
+        Ok(StoredOwner { bytes, record, now })
+    }
+
+    async fn write_owner(
+        &self,
+        stored: &StoredOwner,
+        record: &OwnerRecord,
+    ) -> Result<(), SessionError> {
+        let Some(bytes) = &stored.bytes else {
+            return with_timeout(self.owner.create(&self.client, record)).await;
+        };
+        let is_replaced = with_timeout(self.owner.replace(&self.client, bytes, record)).await?;
+        if is_replaced { Ok(()) } else { Err(SessionError::OwnerChanged) }
     }
 
     /// Takes the lock, reads the next batch of `range`, and advances `range` past it. [`commit`](Self::commit) releases

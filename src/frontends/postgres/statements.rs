@@ -15,6 +15,8 @@ const TCP_USER_TIMEOUT_VERSION_MIN: i32 = 12_00_00;
 /// The SQL statements for one outbox table.
 #[derive(Debug)]
 pub struct Statements {
+    /// The table's name as SQL.
+    pub table: String,
     /// Begins a transaction.
     pub begin: String,
     /// Tries to take the advisory lock.
@@ -89,6 +91,7 @@ impl Statements {
             ),
             listen: format!("LISTEN {notify_channel}; LISTEN {}", quoted(notify_channel)),
             is_utf8: lookup.try_get(2)?,
+            table: table.clone(),
         }))
     }
 

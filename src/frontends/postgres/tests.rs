@@ -18,6 +18,10 @@ impl OutboxNode for FakeNode {
         true
     }
 
+    async fn cluster(&self) -> std::io::Result<Option<ClusterIdentity>> {
+        Ok(None)
+    }
+
     async fn call(&self, id: &RowId, _: &str, payload: &str) -> Result<(), CommandFailure> {
         tokio::task::yield_now().await;
         if payload.contains("late") {
