@@ -226,11 +226,18 @@ async def test_clients_stay_connected_while_their_worker_restarts() -> None:
 
 
 async def test_a_dead_node_leaves_the_list_and_its_clients_are_closed_once() -> None:
-    async with gateways(3) as c, worker(c) as app, browser(c[0]) as ann, browser(c[1]) as bob:
-        for _ in range(4):
+    """A client without a uid gets no `onClose`, because its user may be back."""
+    async with (
+        gateways(3) as c,
+        worker(c) as app,
+        browser(c[0]) as ann,
+        browser(c[1]) as bob,
+        browser(c[1]),
+    ):
+        for _ in range(6):
             # The events of the two nodes arrive in any order.
             assert (await app.next())[0] in ("onConnect", "onWebSocketConnect")
-        gone, _ = await call_in_callback(bob, ["id"], ["session", {"n": 1}])
+        gone, *_ = await call_in_callback(bob, ["id"], ["bindUid", "$me", "bob"], ["session", {"n": 1}])
         kept = re.compile(r"gatewayworker\.kept.* sessions=[1-9]")
         await eventually(lambda: any(kept.search(node.log) for node in c))
         c[1].kill()

@@ -16,7 +16,7 @@ pub use listeners::{ListenerConfig, ListenerList, ListenerProtocol};
 /// The workers that may get `onClose` for the clients of a node that stops or fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum NodeDownClose {
-    /// Only the worker that served the client.
+    /// Only the worker that served the client. After a failure, the client must have a uid.
     #[default]
     SameWorker,
     /// That worker if it is available, otherwise another one.

@@ -110,10 +110,8 @@ impl CloseReports {
         now: Instant,
     ) {
         let mut by_worker = BTreeMap::<_, Vec<_>>::new();
-        if self.mode != NodeDownClose::Never {
-            for client in clients {
-                by_worker.entry(client.worker().cloned()).or_default().push(client);
-            }
+        for client in clients.into_iter().filter(|client| self.may_report(client)) {
+            by_worker.entry(client.worker().cloned()).or_default().push(client);
         }
         self.reports.extend(by_worker.into_iter().map(|(worker, remaining)| Report {
             node,
@@ -202,6 +200,15 @@ impl CloseReports {
             }
             ReportMessage::Reported(node, clients) => self.notices.add(node, &clients, now),
             ReportMessage::Closed(clients) => self.notices.confirm(from, &clients, now),
+        }
+    }
+
+    fn may_report(&self, client: &ClientBackup) -> bool {
+        match self.mode {
+            // Without a uid, no node can tell whether the user is back, and `onClose` would announce them as gone.
+            NodeDownClose::SameWorker => client.user().is_some(),
+            NodeDownClose::AnyWorker => true,
+            NodeDownClose::Never => false,
         }
     }
 

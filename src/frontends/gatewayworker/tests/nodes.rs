@@ -18,6 +18,7 @@ fn a_worker_gets_close_events_for_the_clients_of_a_dead_node() {
     let [mut victim_worker, mut worker] =
         [PhpProcess::worker(&victim), PhpProcess::worker(&survivor)];
     let (_browser, client) = connect_client(&victim, &mut victim_worker);
+    victim_worker.send(12, client, "ann", "");
     victim_worker.send(204, client, "a:0:{}", "");
     // Waits for the update with the session, and for the backup node's response.
     let has_session =

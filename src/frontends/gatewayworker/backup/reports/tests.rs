@@ -98,6 +98,26 @@ fn a_node_that_returns_is_reminded_until_it_has_closed_its_reported_clients() {
 }
 
 #[test]
+fn a_client_without_a_uid_is_reported_only_on_request() {
+    let client = |user: Option<&'static str>| ClientBackup {
+        id: 1,
+        port: 8282,
+        from: "192.0.2.1:5".parse().expect("an address"),
+        session: Bytes::new(),
+        bindings: ClientBindings { user: user.map(Bytes::from), ..ClientBindings::default() },
+    };
+    let is_reported = |mode, user| {
+        let mut reports = CloseReports::new(LOCAL, mode);
+        let address = "127.0.0.1:1236".parse().expect("an address");
+        reports.start(FAILED, address, vec![client(user)], Instant::now());
+        !reports.reports.is_empty()
+    };
+    assert!(is_reported(NodeDownClose::default(), Some("ann")));
+    assert!(!is_reported(NodeDownClose::default(), None));
+    assert!(is_reported(NodeDownClose::AnyWorker, None));
+}
+
+#[test]
 fn nobody_is_reported_without_a_safe_way() {
     for (mode, cluster) in [
         (NodeDownClose::Never, cluster(&[1])),
