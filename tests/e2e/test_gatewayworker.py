@@ -14,6 +14,7 @@ from harness.cluster import Cluster
 from harness.gatewayworker import HANDSHAKE, SECRET, gateways
 from harness.node import free_port
 from harness.php import Json, Socket, browser, call_in_callback, php, receive, wait_for_addresses, worker
+from websockets.typing import Origin
 
 Call = Callable[..., Awaitable[Json]]
 # With an address for each node, workers reach all nodes. With one address, each worker reaches only its local node.
@@ -321,6 +322,41 @@ allowed_origins = ["https://chat.example.org"]"""
                 assert response.startswith("HTTP/1.1 403 ") and response.endswith("\r\n\r\nlog in first\n"), response
                 writer.close()
                 await app.events("onConnect", "onClose")
+    finally:
+        await backend.stop()
+
+
+@pytest.mark.parametrize("is_listed", [False, True], ids=["no-origins", "listed"])
+async def test_another_site_cannot_log_in_with_the_cookies_of_its_visitors(is_listed: bool) -> None:
+    def decide(request: Json) -> Json:
+        is_known = request["data"]["cookie"] == {"login": "ann"} or request["data"]["get"] == {"token": "valid"}
+        return {"result": {}} if is_known else {"error": {"code": 403, "message": "log in first"}}
+
+    backend, other = Backend(), "https://other.example.org"
+    backend.responses["connect"] = decide
+    await backend.start()
+    file = backend.hooks() + (f'\n[client]\nallowed_origins = ["{other}"]' if is_listed else "")
+    try:
+        async with gateways(1, file=file, connect_hook="connect") as c, worker(c) as app:
+
+            async def cookies_of(origin: str, query: str = "") -> Json:
+                """Connects with a cookie. Returns the cookies that the worker gets."""
+                url, headers = f"ws://127.0.0.1:{c[0].php_clients}/{query}", {"Cookie": "login=ann"}
+                async with websockets.connect(url, origin=Origin(origin), additional_headers=headers):
+                    [_, [*_, reported, _]] = await app.events("onConnect", "onWebSocketConnect")
+                await app.events("onClose")
+                assert ("HTTP_COOKIE" in reported["server"]) == bool(reported["cookie"])
+                return reported["cookie"]
+
+            if is_listed:
+                assert await cookies_of(other) == {"login": "ann"}
+                return
+            assert await cookies_of("http://127.0.0.1") == {"login": "ann"}
+            assert not await cookies_of(other, "?token=valid")
+            with pytest.raises(websockets.InvalidStatus) as refused:
+                await cookies_of(other)
+            response = refused.value.response
+            assert response.status_code == 403 and b"client.allowed_origins" in response.body
     finally:
         await backend.stop()
 

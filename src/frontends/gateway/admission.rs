@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, StatusCode};
 
 use super::frontend::Frontend;
 use super::limits::ConnectionQuota;
-use super::origin::{Origins, check_origin};
+use super::origin::{Origins, check_origin, is_from_other_host};
 use super::permits::ConnectionPermit;
 use super::proxies::client_address;
 use super::refusals::{Cause, Refusals};
@@ -49,6 +49,9 @@ pub trait AdmissionPolicy: Send + Sync {
     /// The backend that must authorize a client with this address and these headers, if one is configured.
     fn connect_hook(&self, address: IpAddr, headers: &HeaderMap) -> Option<ConnectHook>;
 
+    /// Whether the backend must not see a request's cookies, because a page of another site may have sent it.
+    fn withholds_cookies(&self, headers: &HeaderMap) -> bool;
+
     /// The counters and the log of refusals.
     fn refusals(&self) -> &Refusals;
 }
@@ -81,6 +84,14 @@ impl<L: Listener> AdmissionPolicy for Frontend<L> {
     fn connect_hook(&self, address: IpAddr, headers: &HeaderMap) -> Option<ConnectHook> {
         let rules = self.rules.load();
         Some((rules.hooks.gatewayworker()?.clone(), rules.hooks.capture_headers(headers, address)))
+    }
+
+    fn withholds_cookies(&self, headers: &HeaderMap) -> bool {
+        // Without a list, all origins connect, so any site could log in with the cookies of its visitors.
+        let rules = self.rules.load();
+        rules.origins == Origins::SameHost
+            && rules.hooks.gatewayworker().is_some()
+            && is_from_other_host(headers)
     }
 
     fn refusals(&self) -> &Refusals {

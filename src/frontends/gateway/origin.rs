@@ -51,6 +51,19 @@ pub(super) fn check_origin(
     Err(RefusedRequest::new(StatusCode::FORBIDDEN, Cause::Origin, message))
 }
 
+/// Whether a page of another host has sent the request. Ports don't count, because they don't separate cookies either.
+pub(super) fn is_from_other_host(headers: &HeaderMap) -> bool {
+    if !headers.contains_key(header::ORIGIN) {
+        return false;
+    }
+
+    let host_of =
+        |authority: &str| Some(authority.parse::<Authority>().ok()?.host().to_lowercase());
+    let page = header_str(headers, header::ORIGIN).split_once("://");
+    let page = page.and_then(|(_, authority)| host_of(authority));
+    page.is_none() || page != host_of(header_str(headers, header::HOST))
+}
+
 /// Adds the CORS headers that let the requesting web page read the response. Credentials are allowed, because reverse
 /// proxies may need cookies. Call this only for allowed origins.
 pub(super) fn with_cors(request: &HeaderMap, mut response: Response) -> Response {
@@ -130,6 +143,16 @@ mod tests {
         for expected in ["https://b.org", "a.org", "client.allowed_origins"] {
             assert!(message.contains(expected), "{message}");
         }
+    }
+
+    #[test]
+    fn a_page_on_another_port_is_on_the_same_host() {
+        let is_other = |origin| is_from_other_host(&request_headers("a.org:8282", origin));
+        assert!(!is_other("https://a.org") && !is_other("http://A.org:8080"));
+        for origin in ["https://b.org", "https://www.a.org", "https://a.org.b.org", "null", ""] {
+            assert!(is_other(origin), "{origin}");
+        }
+        assert!(!is_from_other_host(&HeaderMap::new()), "not a browser");
     }
 
     #[test]

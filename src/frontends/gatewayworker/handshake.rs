@@ -2,7 +2,9 @@
 //! for its worker. It does no I/O.
 use std::net::SocketAddr;
 
-use axum::http::header::{SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION};
+use axum::http::header::{
+    COOKIE, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION,
+};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use httparse::{Header, Request, Status};
 
@@ -20,6 +22,8 @@ const HEADERS_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) struct Handshake {
     pub(super) headers: HeaderMap,
+    /// Whether the request had cookies that neither the connect hook nor a worker gets.
+    pub(super) lacks_cookies: bool,
     /// The client's address.
     pub(super) from: SocketAddr,
     pub(super) device: Device,
@@ -48,17 +52,20 @@ pub(super) fn http_response(rejection: &AdmissionError) -> Vec<u8> {
     response.into_bytes()
 }
 
-/// Parses a request; `None` if it is incomplete. `from` resolves the client's address, and `port` is the port to which
-/// the client connected.
+/// Parses a request; `None` if it is incomplete. `from` resolves the client's address, `withholds_cookies` decides
+/// whether its cookies are removed, and `port` is the port to which the client connected.
 pub(super) fn parse(
     bytes: &[u8],
     from: impl FnOnce(&HeaderMap) -> SocketAddr,
+    withholds_cookies: impl FnOnce(&HeaderMap) -> bool,
     port: u16,
 ) -> Option<Result<Handshake, AdmissionError>> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut request = Request::new(&mut headers);
     match request.parse(bytes) {
-        Ok(Status::Complete(length)) => Some(accept(&request, length, from, port)),
+        Ok(Status::Complete(length)) => {
+            Some(accept(&request, length, from, withholds_cookies, port))
+        }
         Ok(Status::Partial) if bytes.len() < REQUEST_BYTES_MAX => None,
         Ok(Status::Partial) => Some(Err(AdmissionError {
             status: StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
@@ -88,6 +95,7 @@ pub(super) fn without_request(from: SocketAddr, port: u16) -> Handshake {
     );
     Handshake {
         headers: HeaderMap::new(),
+        lacks_cookies: false,
         from,
         device: Device::new(from.ip(), "", &HeaderMap::new()),
         response: Vec::new(),
@@ -100,6 +108,7 @@ fn accept(
     request: &Request<'_, '_>,
     length: usize,
     from: impl FnOnce(&HeaderMap) -> SocketAddr,
+    withholds_cookies: impl FnOnce(&HeaderMap) -> bool,
     port: u16,
 ) -> Result<Handshake, AdmissionError> {
     let mut headers = HeaderMap::new();
@@ -109,11 +118,13 @@ fn accept(
         let (name, value) = pair.ok_or_else(|| bad_request("the request has an invalid header"))?;
         headers.append(name, value);
     }
+    let lacks_cookies = withholds_cookies(&headers) && headers.remove(COOKIE).is_some();
+
     let response = upgrade::response(key(&headers)?, subprotocol(&headers), None);
     let from = from(&headers);
     let request_data = serialize_request(request, &headers, from, port);
     let device = Device::new(from.ip(), request.path.unwrap_or("/"), &headers);
-    Ok(Handshake { headers, from, device, response, request_data, length })
+    Ok(Handshake { headers, lacks_cookies, from, device, response, request_data, length })
 }
 
 /// The WebSocket key of the request. GatewayWorker requires only the key and the version, and hand-written clients rely
@@ -195,7 +206,7 @@ mod tests {
 
     fn parse_str(request: &str) -> Option<Result<Handshake, AdmissionError>> {
         let from = |_: &HeaderMap| "10.0.0.9:5000".parse().expect("an address");
-        parse(request.as_bytes(), from, 8282)
+        parse(request.as_bytes(), from, |_| false, 8282)
     }
 
     #[test]

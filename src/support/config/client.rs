@@ -40,7 +40,8 @@ declare_settings! {
         /// `{a,b}` matches either alternative; "*" alone allows all origins. Letter case, default ports and the
         /// encoding of international domain names are ignored. Local files have the origin "file://", sandboxed pages
         /// "null". Requests without an Origin header don't come from browsers and are allowed. For [GatewayWorker
-        /// clients](gatewayworker.md#authentication-and-allowed-origins), an empty list allows all origins.
+        /// clients](gatewayworker.md#authentication-and-allowed-origins), an empty list allows all origins, but
+        /// withholds the cookies of other hosts' pages if there is a `gatewayworker.connect_hook`.
         pub allowed_origins: Vec<String> =>
             // An entry that can never match causes a warning.
             allowed("a list of origins such as https://example.org or https://*.example.org, \"null\", or \"*\""),

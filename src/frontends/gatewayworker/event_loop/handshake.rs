@@ -23,6 +23,9 @@ use orbweb_runtime::log::span;
 
 /// Maximum number of TLS handshakes that advance before other work gets a turn. A signature may take a millisecond.
 pub(super) const CONCURRENT_SIGNATURES_MAX: usize = 4;
+/// Explains a refusal of the connect hook that may be due to the missing cookies.
+const COOKIES_WITHHELD: &str = "the connect hook got no cookies, because the page is on another host: \
+     if that is yours, list its origin in `client.allowed_origins`";
 
 /// Reads a client's request, if its protocol has one, and responds. Returns the bytes that followed the request; `None`
 /// if the client isn't admitted.
@@ -65,8 +68,14 @@ pub(super) async fn perform_handshake(
             },
             Err(rejection) => Err(rejection),
         };
-        if let Err(rejection) = decision {
-            run_turn(event_loop, |event_loop| event_loop.reject_client(id, &rejection));
+        if let Err(mut rejection) = decision {
+            run_turn(event_loop, |event_loop| {
+                if handshake.lacks_cookies && rejection.status == StatusCode::FORBIDDEN {
+                    rejection.message = format!("{} ({COOKIES_WITHHELD})", rejection.message);
+                    event_loop.record_refusal(id, Cause::Origin, || COOKIES_WITHHELD.to_owned());
+                }
+                event_loop.reject_client(id, &rejection);
+            });
             return None;
         }
     }
@@ -142,8 +151,11 @@ impl EventLoop {
         let resolve_address = |headers: &HeaderMap| {
             SocketAddr::new(self.admission.address(from.ip(), headers), from.port())
         };
+        let withholds_cookies = |headers: &HeaderMap| self.admission.withholds_cookies(headers);
         let parsed = match client.listener.framing.is_websocket() {
-            true => handshake::parse(request, resolve_address, client.listener.port)?,
+            true => {
+                handshake::parse(request, resolve_address, withholds_cookies, client.listener.port)?
+            }
             false => Ok(handshake::without_request(from, client.listener.port)),
         };
         if let Err(rejection) = &parsed {

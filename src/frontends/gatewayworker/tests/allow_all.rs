@@ -22,6 +22,10 @@ impl AdmissionPolicy for AllowAll {
         None
     }
 
+    fn withholds_cookies(&self, _: &HeaderMap) -> bool {
+        false
+    }
+
     fn refusals(&self) -> &Refusals {
         &self.0
     }
