@@ -9,9 +9,8 @@ from harness import SdkError, TcpRelay, api, call, cluster, connect, eventually,
 from harness.backend import Backend
 from harness.feed import Feed, resumed
 
-# Allows clients to store their own attributes.
-ALLOWED = ("--set", "client.allow_sessions=true")
-OFFLINE = ("--set", "session.offline_messages=true")
+# Allows clients to read and write all attributes of their user.
+ALLOWED = ("--set", "client.allow_sessions=true", "--set", "client.writable_attributes=*")
 
 
 async def test_a_subscription_made_while_connected_reaches_every_device(sdk):
@@ -88,6 +87,21 @@ async def test_clients_store_no_attributes_unless_that_is_allowed(sdk):
             with pytest.raises(SdkError) as refused:
                 await alice.rpc(method, {"key": "k", "value": 1})
             assert refused.value.code == 103, method
+
+
+async def test_pages_get_only_their_own_attributes_by_default(sdk):
+    args = ("--set", "client.allow_sessions=true", "--set", "session.push_attributes=true")
+    async with cluster(1, args=args) as c:
+        await call(c[0], "session_set", user="alice", key="plan", value="free")
+        async with await connect(sdk, c[0], token=token("alice")) as alice:
+            for method, data in (("session_get", {}), ("session_set", {"value": "gold"}), ("session_delete", {})):
+                with pytest.raises(SdkError) as refused:
+                    await alice.rpc(method, {"key": "plan", **data})
+                assert refused.value.code == 103, method
+            await alice.rpc("session_set", {"key": "page:theme", "value": "dark"})
+            own = {"attributes": {"page:theme": "dark"}}
+            assert (await alice.events.next("publication", channel="#alice"))["data"] == own
+            assert await alice.rpc("session_get", {}) == own
 
 
 async def test_attributes_and_subscriptions_have_limits():
@@ -179,7 +193,7 @@ async def inbox_of_a_new_page(sdk, node, user, sender):
 
 
 async def test_messages_wait_for_a_new_page_through_the_death_of_their_owner(sdk):
-    async with cluster(3, args=OFFLINE) as c:
+    async with cluster(3) as c:
         user = await c.key(c[2], "user-")
         for n in (0, 1, 1, 2):
             await call(c[0], "send", users=[user], data=n, idempotency_key=f"key {n}")
@@ -222,7 +236,7 @@ async def test_a_changed_attribute_reaches_the_other_devices(sdk):
 
 
 async def test_one_call_ends_a_session(sdk):
-    async with cluster(2, args=OFFLINE) as c:
+    async with cluster(2) as c:
         await call(c[0], "subscribe", user="alice", channel="chat:a")
         await call(c[0], "session_set", user="alice", key="k", value=1)
         assert await call(c[1], "session_subscriptions", user="alice") == {"channels": ["chat:a"]}

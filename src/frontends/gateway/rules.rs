@@ -10,7 +10,7 @@ use orbweb_client::traces::Tracer;
 use orbweb_config::channels::{Channels, Namespace};
 use orbweb_config::network::Network;
 use orbweb_config::permissions::{Grantees, Permissions};
-use orbweb_config::{AttributeKeys, ClientLimits};
+use orbweb_config::{AttributeKeys, ClientLimits, SessionConfig};
 use orbweb_hooks::Hooks;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::NodeName;
@@ -291,9 +291,9 @@ impl Rules {
     /// Whether owners learn how far clients have received their inboxes. A long history needs that even without
     /// `offline_messages`: turning those on would otherwise replay and report all of it.
     pub(super) fn tracks_receipts(&self) -> bool {
-        /// The default of `inbox.history_ttl`. An operator can wait this long, so it isn't worth the writes.
-        const SHORT_HISTORY: Duration = Duration::from_secs(120);
-        self.offline_messages || self.channels.inbox.history_ttl > SHORT_HISTORY
+        // An operator can wait out a short history, so it isn't worth the writes.
+        self.offline_messages
+            || self.channels.inbox.history_ttl > SessionConfig::RECONNECT_HISTORY_TTL
     }
 
     /// Returns these rules with the reloadable settings from `config`: channels, permissions, tokens, origins, proxies,

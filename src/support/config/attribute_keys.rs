@@ -15,6 +15,11 @@ impl AttributeKeys {
         vec!["*".to_owned()]
     }
 
+    /// The entries that match the keys which are meant for pages. All other keys are the backend's.
+    pub(super) fn of_pages() -> Vec<String> {
+        vec!["page:*".to_owned()]
+    }
+
     /// Whether each entry is a key, or a prefix followed by one `*`.
     pub(super) fn are_valid(entries: &[String]) -> bool {
         entries.iter().all(|it| !it.is_empty() && !it.strip_suffix('*').unwrap_or(it).contains('*'))

@@ -118,6 +118,13 @@ keywords! {
 }
 
 impl Namespace {
+    /// Whether a subscriber gets every publication that the history has, even if it is slow or reconnects.
+    pub(super) fn drops_nothing(&self) -> bool {
+        self.recovery
+            && self.recovery_mode == RecoveryMode::Stream
+            && self.slow_reader == SlowConsumerPolicy::Disconnect
+    }
+
     /// The options that the owner of a channel's slot needs.
     pub fn options(&self) -> ChannelOptions {
         ChannelOptions {
@@ -217,7 +224,7 @@ impl Default for Channels {
             uncached: BTreeMap::new(),
             inbox: Namespace {
                 history_size: 100,
-                history_ttl: Duration::from_secs(120),
+                history_ttl: Duration::from_secs(3600),
                 recovery: true,
                 ..Namespace::default()
             },

@@ -180,12 +180,8 @@ impl Config {
     }
 
     fn client_conflicts(&self, problems: &mut Vec<String>) {
-        let Namespace { recovery, recovery_mode, slow_reader, .. } = self.channels.inbox;
-        let delivers_all = recovery
-            && recovery_mode == RecoveryMode::Stream
-            && slow_reader == SlowConsumerPolicy::Disconnect;
         let resumes = self.gatewayworker.resume != crate::Resume::Off;
-        if (self.has_receipts() || resumes) && !delivers_all {
+        if (self.has_receipts() || resumes) && !self.channels.inbox.drops_nothing() {
             problems.push("`session.offline_messages` and `gatewayworker.resume` need an inbox that drops nothing: `inbox.recovery`, with the defaults of `inbox.recovery_mode` and `inbox.slow_reader`".to_owned());
         }
         let (client, listen) = (&self.client, self.listen);

@@ -9,6 +9,8 @@ use super::declaration::declare_settings;
 use super::hook::HookName;
 use super::network::Network;
 
+mod defaults;
+
 declare_settings! {
     /// Limits and permissions of client connections.
     #[derive(Clone, PartialEq, Debug)]
@@ -19,15 +21,15 @@ declare_settings! {
         /// `session_get` and `session_delete`. The server API always may. Enabled by `dev`.
         pub allow_sessions: bool = false => reloadable, cluster_wide;
         /// The attributes that clients may read; only the server API sees the others. An entry that ends with `*`
-        /// matches all keys with that prefix.
-        pub readable_attributes: Vec<String> = AttributeKeys::all() =>
+        /// matches all keys with that prefix. The default also has the entries of `client.writable_attributes`.
+        pub readable_attributes: Vec<String> = AttributeKeys::of_pages() =>
             allowed("a list of keys, or of prefixes followed by *"),
             check(|keys| AttributeKeys::are_valid(keys)),
             reloadable,
             cluster_wide;
         /// The readable attributes that clients may also set and delete. Leave out those that your backend relies on,
-        /// such as a user's plan or role.
-        pub writable_attributes: Vec<String> = AttributeKeys::all() =>
+        /// such as a user's plan or role. With `dev`, the default is all.
+        pub writable_attributes: Vec<String> = AttributeKeys::of_pages() =>
             allowed("a list of keys, or of prefixes followed by *"),
             check(|keys| AttributeKeys::are_valid(keys)),
             reloadable,
@@ -152,14 +154,15 @@ declare_settings! {
         /// How long the cluster retains a user's attributes, and subscriptions made through the server API, after the
         /// user's last connection and the last change; must be the same on all nodes. Must be longer than
         /// `session.offline_after`.
-        pub ttl: Duration = Duration::from_secs(120) =>
+        pub ttl: Duration = Duration::from_secs(3600) =>
             allowed("a duration from 10s to 7days"),
             check(|t| (Duration::from_secs(10)..=Duration::from_secs(7 * 24 * 3600)).contains(t)),
             cluster_wide;
         /// Whether a new connection gets the messages in its user's inbox that no device has received. They wait for as
         /// long as `inbox.history_ttl` and `inbox.history_size` allow. Each batch of received messages costs a ping and
-        /// a replicated write. Requires `inbox.recovery`.
-        pub offline_messages: bool = false => reloadable, cluster_wide;
+        /// a replicated write. Requires `inbox.recovery`. It is off by default [where messages can't
+        /// wait](sessions.md#the-inbox).
+        pub offline_messages: bool = true => reloadable, cluster_wide;
         /// Whether a user's connections get the readable attributes when they connect and after each change, as a
         /// publication in the inbox; must be the same on all nodes.
         pub push_attributes: bool = false => cluster_wide;

@@ -440,5 +440,5 @@ impl<'a, D: Endpoints> Connection<'a, D> {
 
 /// The key of the user attribute that only this client sets.
 fn attribute_key(client: usize) -> String {
-    format!("of client {client}")
+    format!("page:of client {client}")
 }

@@ -100,6 +100,7 @@ mod tests {
     #[test]
     fn undelivered_events_require_receipts_and_a_longer_ttl() {
         let mut config = Config::default();
+        config.session.offline_messages = false;
         config.events.undelivered_after = config.channels.inbox.history_ttl;
         let mut problems = Vec::new();
         config.event_conflicts(&mut problems);
