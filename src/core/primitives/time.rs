@@ -18,6 +18,9 @@ pub const BUSY_TIMEOUT_MS: u64 = 60_000;
 
 /// The longest timeout that a request for values can ask for. Owners recognise the retry of a missing node this long.
 pub const REQUEST_TIMEOUT_MS_MAX: u64 = 60_000;
+/// The TTL of a revocation whose caller hasn't said when the tokens expire. It is ten years and a day: longer than any
+/// TTL that a caller can choose.
+pub const OPEN_ENDED_REVOCATION_TTL_MS: u64 = (10 * 365 + 1) * 24 * 3_600_000;
 
 /// The deadline of a request for values whose slot is busy at `now`.
 pub fn extended_deadline(started_at: Millis, now: Millis) -> Millis {

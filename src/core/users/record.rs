@@ -257,7 +257,9 @@ impl UserRecord {
         }
         let max = match change {
             UserChange::Subscribe(_) => USER_SUBSCRIPTIONS_MAX,
-            UserChange::Set { key, .. } if is_reserved(key) => REVOCATIONS_MAX,
+            _ if revokes_by_id(change) => REVOCATIONS_MAX,
+            // Revoking all tokens is the remedy at that limit.
+            _ if change.is_revocation() => usize::MAX,
             UserChange::Set { .. } => limits.attributes,
             _ => usize::MAX,
         };
@@ -377,6 +379,12 @@ fn shares_limit(one: &UserChange, other: &UserChange) -> bool {
     std::mem::discriminant(one) == std::mem::discriminant(other)
         && is_revocation(one) == is_revocation(other)
         && PositionField::of(one).is_none()
+        && revokes_by_id(one) == revokes_by_id(other)
+}
+
+/// Whether a change revokes a single token.
+fn revokes_by_id(change: &UserChange) -> bool {
+    matches!(TokenRevocation::from_change(change), Some((TokenRevocation::Token(_), _)))
 }
 
 // Snapshots.

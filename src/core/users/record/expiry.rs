@@ -1,9 +1,13 @@
 //! Expiry in a user record: revocations expire, unused fields are deleted, and old tombstones are purged.
-use super::{FieldState, UserRecord};
-use orbweb_protocol::time::Millis;
+use super::{FieldState, UserRecord, revokes_by_id};
+use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::time::{Millis, OPEN_ENDED_REVOCATION_TTL_MS};
 use orbweb_protocol::user::{
     PositionField, Stamp, StampedChange, TokenRevocation, UserChange, is_reserved,
 };
+
+/// An open-ended revocation never gives way to another one before this age: 30 days.
+const DISPLACEABLE_AFTER_MS: u64 = 30 * 24 * 3_600_000;
 
 impl UserRecord {
     /// Records that this node is the owner or a designated replica of the record.
@@ -93,11 +97,22 @@ impl UserRecord {
             let revoked = TokenRevocation::from_change(&state.last.change);
             revoked.is_some_and(|(_, ttl_ms)| now.since(state.updated_at) >= ttl_ms)
         });
-        let delete = |state: &FieldState| match &state.last.change {
-            UserChange::Set { key, .. } => Some(UserChange::Delete { key: key.clone() }),
-            _ => None,
-        };
-        expired.filter_map(delete).collect()
+        expired.filter_map(FieldState::deletion).collect()
+    }
+
+    /// The deletion that makes room for one more revoked token, if the record has none. It concerns the oldest
+    /// open-ended revocation: these would otherwise fill the record for good, and no later logout could revoke its token.
+    pub fn displaced_revocation(&self, change: &UserChange, now: Millis) -> Option<UserChange> {
+        if !revokes_by_id(change) || self.check_limits(change) != Some(ErrorCode::LimitExceeded) {
+            return None;
+        }
+
+        let displaceable = self.fields.iter().filter(|state| {
+            let revoked = TokenRevocation::from_change(&state.last.change);
+            matches!(revoked, Some((TokenRevocation::Token(_), OPEN_ENDED_REVOCATION_TTL_MS)))
+                && now.since(state.updated_at) >= DISPLACEABLE_AFTER_MS
+        });
+        displaceable.min_by_key(|state| state.last.stamp)?.deletion()
     }
 
     /// The changes that delete a user's subscriptions and attributes after `ttl_ms` without a connection or a change.
@@ -123,5 +138,15 @@ impl UserRecord {
             _ => None,
         });
         changes.collect()
+    }
+}
+
+impl FieldState {
+    /// The change that deletes the field, if it has a key and a value.
+    fn deletion(&self) -> Option<UserChange> {
+        match &self.last.change {
+            UserChange::Set { key, .. } => Some(UserChange::Delete { key: key.clone() }),
+            _ => None,
+        }
     }
 }

@@ -3,6 +3,7 @@ use proptest::prelude::*;
 
 use super::*;
 use orbweb_protocol::ids::{Incarnation, Position, StreamEpoch};
+use orbweb_protocol::time::OPEN_ENDED_REVOCATION_TTL_MS;
 use orbweb_protocol::user::Stamp;
 
 const NOW: Millis = Millis(1_000_000);
@@ -172,6 +173,36 @@ fn revocations_have_their_own_limit_and_expiry() {
         [delete("k")],
         "revocations outlive the session"
     );
+}
+
+/// A record with the maximum of revoked tokens, from `t0` on.
+fn record_full_of_revocations(ttl_ms: u64) -> UserRecord {
+    let revoke = |n| TokenRevocation::Token(format!("t{n}").into()).into_change(ttl_ms);
+    record(&(0..REVOCATIONS_MAX).map(revoke).collect::<Vec<_>>())
+}
+
+#[test]
+fn all_tokens_can_be_revoked_at_the_limit_of_revocations() {
+    let all = TokenRevocation::IssuedBefore(5).into_change(TTL_MS);
+    assert_eq!(record_full_of_revocations(TTL_MS).check_limits(&all), None);
+}
+
+#[test]
+fn only_an_old_and_open_ended_revocation_gives_way_at_the_limit() {
+    const DAY_MS: u64 = 24 * 3_600_000;
+    let revoke =
+        |id: &str| TokenRevocation::Token(id.into()).into_change(OPEN_ENDED_REVOCATION_TTL_MS);
+    let displaced = |record: &UserRecord, id, days: u64| {
+        record.displaced_revocation(&revoke(id), NOW + days * DAY_MS).map(|it| it.field())
+    };
+
+    let open_ended = record_full_of_revocations(OPEN_ENDED_REVOCATION_TTL_MS);
+    assert_eq!(open_ended.expired_revocations(NOW + 9 * 365 * DAY_MS), []);
+    assert_eq!(displaced(&open_ended, "new", 29), None);
+    assert_eq!(displaced(&open_ended, "new", 30), Some(revoke("t0").field()));
+    assert_eq!(displaced(&open_ended, "t1", 30), None, "that token has its field");
+    assert_eq!(displaced(&record(&[revoke("t0")]), "new", 30), None, "there is room");
+    assert_eq!(displaced(&record_full_of_revocations(365 * DAY_MS), "new", 30), None);
 }
 
 fn change() -> impl Strategy<Value = UserChange> {

@@ -9,11 +9,10 @@ use crate::results::{CHANGE_RESULT, ChangeResult};
 use crate::schema::*;
 use orbweb_config::ApiRight::Manage;
 use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector};
+use orbweb_protocol::time::OPEN_ENDED_REVOCATION_TTL_MS;
 use orbweb_protocol::user::{TOKEN_ID_BYTES_MAX, TokenRevocation};
 
-/// The TTL of a revocation in seconds if the caller gives no expiry time: 30 days.
-const REVOCATION_TTL_SECONDS: u64 = 30 * DAY_SECONDS;
-/// The maximum TTL of a revocation in seconds: ten years.
+/// The maximum TTL that a caller can give a revocation, in seconds: ten years.
 const REVOCATION_TTL_SECONDS_MAX: u64 = 10 * 365 * DAY_SECONDS;
 const DAY_SECONDS: u64 = 24 * 3600;
 /// Tokens are accepted for this long after they expire, to allow for clock skew.
@@ -67,8 +66,8 @@ impl Api {
             error => error,
         })?;
         let expire_at = fields.optional("expire_at")?;
-        let (id, token_expiry) = match id {
-            Some(id) => (id, None),
+        let id = match id {
+            Some(id) => id,
             None => self.owners.connection_token(&user, selection).await?,
         };
         if id.len() > TOKEN_ID_BYTES_MAX {
@@ -78,7 +77,7 @@ impl Api {
                  `invalidate_user_tokens`"
             )));
         }
-        self.revoke(&user, TokenRevocation::Token(id.into()), expire_at.or(token_expiry)).await
+        self.revoke(&user, TokenRevocation::Token(id.into()), expire_at).await
     }
 
     async fn invalidate_user_tokens(
@@ -107,13 +106,7 @@ impl Api {
         revoked: TokenRevocation,
         expire_at: Option<u64>,
     ) -> Result<ChangeResult, ApiError> {
-        let now = self.unix_seconds();
-        let expire_at = expire_at.unwrap_or(now + REVOCATION_TTL_SECONDS);
-        let Some(remaining) = expire_at.checked_sub(now) else {
-            let text = "`expire_at` is in the past, so the tokens have already expired";
-            return Err(ApiError::BadRequest(text.to_owned()));
-        };
-        let ttl_ms = (remaining.min(REVOCATION_TTL_SECONDS_MAX) + LEEWAY_SECONDS) * 1000;
+        let ttl_ms = revocation_ttl_ms(expire_at, self.unix_seconds())?;
         let (inbox, options) = self.owners.inbox(user)?;
         let result =
             self.owners.apply_change(inbox.clone(), options, revoked.into_change(ttl_ms)).await?;
@@ -127,13 +120,24 @@ impl Api {
     }
 }
 
+/// How long the cluster keeps a revocation. Without `expire_at`, no node knows how long the tokens are valid.
+fn revocation_ttl_ms(expire_at: Option<u64>, now: u64) -> Result<u64, ApiError> {
+    let Some(expire_at) = expire_at else { return Ok(OPEN_ENDED_REVOCATION_TTL_MS) };
+    let Some(remaining) = expire_at.checked_sub(now) else {
+        let text = "`expire_at` is in the past, so the tokens have already expired";
+        return Err(ApiError::BadRequest(text.to_owned()));
+    };
+    Ok((remaining.min(REVOCATION_TTL_SECONDS_MAX) + LEEWAY_SECONDS) * 1000)
+}
+
 impl OwnerClient {
-    /// Returns the id and the expiry time of the token that a connection uses.
+    /// Returns the id of the token that a connection uses. The connection's expiry says nothing about the token's,
+    /// because the backend can change it.
     async fn connection_token(
         &self,
         user: &str,
         selection: ConnectionSelector,
-    ) -> Result<(String, Option<u64>), ApiError> {
+    ) -> Result<String, ApiError> {
         let descriptions =
             self.control_connections(user, selection, ConnectionAction::Describe).await?;
         let Some(connection) = parse_descriptions(&descriptions).next() else {
@@ -141,11 +145,24 @@ impl OwnerClient {
             return Err(ApiError::BadRequest(text.to_owned()));
         };
         match connection.state.connection_token.uid {
-            Some(id) => Ok((id, connection.expire_at)),
+            Some(id) => Ok(id),
             None => Err(ApiError::NotAvailable(
                 "the connection's token has no `jti`: use `disconnect` or `invalidate_user_tokens`"
                     .to_owned(),
             )),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revocation_without_an_expiry_outlasts_every_other() {
+        let ttl_ms = |expire_at| revocation_ttl_ms(expire_at, 1_000).ok();
+        assert_eq!(ttl_ms(Some(1_060)), Some(90_000));
+        assert_eq!(ttl_ms(Some(999)), None);
+        assert!(ttl_ms(None) > ttl_ms(Some(u64::MAX)));
     }
 }
