@@ -76,6 +76,7 @@ pub use environment::{
 pub use gatewayworker::check_workers_address;
 pub use handover::InheritedSockets;
 pub use outbox::outbox_settings;
+pub(crate) use outbox::standalone_id;
 pub use reload::socket::request_reload;
 use reload::socket::{ReloadSocket, respond};
 pub use reload::{ChangedSettings, ConfigSource, ReloadResult, Reloader};

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 use crate::cli::CommandResult;
+use crate::node::standalone_id;
 use orbweb_protocol::identity::{ClusterId, DiskId, Identity};
 use orbweb_protocol::time::wall_time;
 use orbweb_storage::detach::detach;
@@ -43,6 +44,7 @@ fn detach_all(folders: &[PathBuf], out: &mut dyn Write) -> anyhow::Result<()> {
             Identity { cluster, disk: Some(DiskId(rand::random())) },
             now.as_millis() as u64,
         )?;
+        standalone_id::remove(folder)?;
         writeln!(out, "{} is detached from its cluster", folder.display())?;
     }
 

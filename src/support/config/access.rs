@@ -37,7 +37,8 @@ declare_settings! {
         pub jwks_url: Option<String> =>
             allowed("a URL that begins with https:// or http:// and contains no credentials"),
             check(|url| url.as_deref().is_none_or(is_jwks_url)), reloadable, cluster_wide;
-        /// If set, the `aud` claim of tokens must contain this value.
+        /// If set, the `aud` claim of tokens must contain this value. The tokens of an [identity
+        /// provider](security.md#tokens-of-an-identity-provider) require it.
         pub audience: Option<String> => reloadable, cluster_wide;
         /// If set, the `iss` claim of tokens must equal this value.
         pub issuer: Option<String> => reloadable, cluster_wide;

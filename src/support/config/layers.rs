@@ -332,6 +332,7 @@ impl Loader {
         if matches!(self.config.origin("token.hmac_secret"), SettingOrigin::Environment(_)) {
             self.config.token.keys.extend(self.quoted_secret.take());
         }
+        self.config.derive_session_defaults();
         self.config.derive_channel_options();
         if self.skipped > 0 {
             let text = format!("{} more settings weren't checked: fix these first", self.skipped);

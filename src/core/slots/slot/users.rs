@@ -41,6 +41,11 @@ impl OwnedSlot<'_> {
         }
 
         let record = self.data().and_then(|data| data.user(&user));
+        if let Some(deletion) = record.and_then(|it| it.displaced_revocation(&change, cx.now)) {
+            self.log_user_change(&user, deletion, cx);
+        }
+
+        let record = self.data().and_then(|data| data.user(&user));
         let refusal = record.and_then(|record| record.check_limits(&change));
         // A deletion that replaces a value adds nothing.
         let deletes = change.is_tombstone()

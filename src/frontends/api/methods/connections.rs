@@ -141,7 +141,6 @@ pub(super) struct UserChannelsResult {
 #[derive(Deserialize)]
 pub(super) struct ConnectionInfo {
     client: String,
-    pub(super) expire_at: Option<u64>,
     pub(super) state: ConnectionState,
 }
 

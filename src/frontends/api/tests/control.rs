@@ -183,7 +183,7 @@ async fn a_revocation_is_a_change_to_the_user_record() {
     let node = node();
     let now = time::wall_time().as_secs();
     for (method, fields, expected, min_ttl_s) in [
-        ("revoke_token", json!({"uid": "t"}), TokenRevocation::Token("t".into()), 29 * 24 * 3600),
+        ("revoke_token", json!({"uid": "t"}), TokenRevocation::Token("t".into()), 3650 * 24 * 3600),
         (
             "revoke_token",
             json!({"client": CLIENT, "expire_at": now + 60}),
