@@ -75,7 +75,7 @@ pub(super) fn findings(info: &ServerInfo, settings: &ServerSettings) -> Vec<(Sev
     let text = "this is a replica, which doesn't see all commands: check its primary, too";
     add(info.text("role") == "slave", Severity::Note, text);
     let saves = settings.save.as_ref().is_some_and(|schedule| !schedule.is_empty());
-    let text = "this Redis saves its data to disk; nodes do that only with `data_dir`";
+    let text = "this Redis saves its data to disk; so do nodes, in their `data_dir`, which needs up to twice the size of the data";
     add(saves || info.number("aof_enabled") == 1, Severity::Note, text);
     findings
 }

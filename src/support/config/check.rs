@@ -33,7 +33,7 @@ impl Config {
         self.event_conflicts(&mut problems);
         if self.data_sync.is_some_and(|it| it.is_zero()) && self.data_dir.is_none() {
             problems.push(
-                "`data_sync` is 0s, so nothing is acknowledged before it is on disk: also set `data_dir`"
+                "`data_sync` is 0s, so nothing is acknowledged before it is on disk, but `data_dir` is none: remove `data_sync`, or set a directory"
                     .to_owned(),
             );
         }
@@ -85,12 +85,6 @@ impl Config {
         warnings.extend(self.jwks_warning());
         warnings.extend(self.prefix_warning());
         warnings.extend(self.pusher_warnings());
-        let GatewayWorkerConfig { listen, workers_listen, secret, .. } = &self.gatewayworker;
-        if listen.is_some() && secret.is_none() && !workers_listen.ip().is_loopback() {
-            warnings.push(format!(
-                "`gatewayworker.workers_listen` is {workers_listen}, and without `gatewayworker.secret` anyone who can reach it has full control over all clients"
-            ));
-        }
         let channels = &self.channels;
         warnings.extend(ineffective_permissions("channels", &channels.without_namespace));
         warnings.extend(ineffective_permissions("inbox", &channels.inbox));

@@ -68,7 +68,7 @@ declare_settings! {
             allowed("an IPv4 address with a port, such as 10.0.0.1:1236"),
             check(|address| address.is_none_or(|address| !address.ip().is_unspecified()));
         /// The secret that BusinessWorkers and GatewayClients must present: their `secretKey`. Must be the same on all
-        /// nodes.
+        /// nodes. Required, with at least 16 characters, if `gatewayworker.workers_listen` isn't on loopback.
         pub secret: Option<SecretString> =>
             // GatewayWorker inserts the secret into JSON without escaping it.
             allowed("a string without quotes or backslashes"),

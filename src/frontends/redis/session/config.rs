@@ -24,7 +24,7 @@ const SETTINGS: [Setting; 7] = [
         name: "appendonly",
         value: |_| "no".into(),
         fulfils: str::eq_ignore_ascii_case,
-        remedy: "set `data_dir` on the nodes for persistence",
+        remedy: "nodes keep their data in `data_dir`, and `data_sync` says when they write it",
     },
     Setting {
         name: "databases",
@@ -54,7 +54,7 @@ const SETTINGS: [Setting; 7] = [
         name: "save",
         value: |_| String::new(),
         fulfils: str::eq,
-        remedy: "set `data_dir` on the nodes for persistence",
+        remedy: "nodes keep their data in `data_dir`, and `data_sync` says when they write it",
     },
     Setting {
         name: "timeout",
