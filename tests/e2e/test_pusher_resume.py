@@ -29,6 +29,8 @@ HISTORY_SIZE = 300
 RECOVERING = CONFIG.replace("history_size = 1", f"history_size = {HISTORY_SIZE}\nrecovery = true")
 LIBRARIES = ("pusher-js/dist/web/pusher-with-encryption.min.js", "laravel-echo/dist/echo.iife.js")
 CHANNELS = ("news", "private-App.Models.User.1", "private-encrypted-secrets", "presence-room")
+# Among the expected events: a gap in all channels but the first, which is public.
+GAP_IF_SIGNED = "gap if signed"
 # Echo's `socketId()` after each connect is in `sockets`. Gaps and whispers are listed among the events.
 SCRIPT = """({ port, key }) => {
     window.Echo = new Echo.default({
@@ -38,11 +40,13 @@ SCRIPT = """({ port, key }) => {
     const channels = [
         Echo.channel("news"), Echo.private("App.Models.User.1"), Echo.encryptedPrivate("secrets"), Echo.join("room"),
     ];
+    window.errors = 0;
     window.received = channels.map((channel) => {
         const events = [];
         channel.listen("Made", ({ number }) => events.push(number));
         channel.listenForWhisper("typing", () => events.push("whisper"));
         channel.on("pusher:gap", () => events.push("gap"));
+        channel.error(() => window.errors++);
         return events;
     });
     window.isSubscribed = () => channels.every((channel) => channel.subscription.subscribed);
@@ -58,11 +62,13 @@ def library(node: Node) -> pusher.Pusher:
 class Shop:
     """An application's backend, and one of its pages behind a load balancer."""
 
-    def __init__(self, page: Page, relay: TcpRelay, node: Node) -> None:
+    def __init__(self, page: Page, relay: TcpRelay, node: Node, failures: list[int]) -> None:
         self.page = page
         self.relay = relay
         # The backend publishes through this node.
         self.node = node
+        # The statuses with which the next authorizations fail.
+        self.failures = failures
         self.expected: list[int | str] = []
 
     async def publish(self, except_socket: str | None = None) -> None:
@@ -110,12 +116,18 @@ class Shop:
             received = await self.page.evaluate("received")
             return received if all(self.expected[-1] in events for events in received) else None
 
-        assert await eventually(complete) == [self.expected] * len(CHANNELS)
+        public = [event for event in self.expected if event != GAP_IF_SIGNED]
+        signed = ["gap" if event == GAP_IF_SIGNED else event for event in self.expected]
+        assert await eventually(complete) == [public, *[signed] * (len(CHANNELS) - 1)]
 
 
 @contextlib.asynccontextmanager
 async def shop(nodes: Cluster, script_from: Node | None = None) -> AsyncIterator[Shop]:
+    failures: list[int] = []
+
     async def sign(request: web.Request) -> web.Response:
+        if failures:
+            return web.Response(status=failures.pop())
         wanted = {key: values[0] for key, values in parse_qs(await request.text()).items()}
         member = {"user_id": "1"} if wanted["channel_name"].startswith("presence-") else None
         signed = library(nodes[0]).authenticate(wanted["channel_name"], wanted["socket_id"], member)
@@ -137,7 +149,7 @@ async def shop(nodes: Cluster, script_from: Node | None = None) -> AsyncIterator
         await page.add_script_tag(url=f"{(script_from or nodes[0]).http}/resume.js")
         await page.evaluate(SCRIPT.replace("ENABLE", enable), {"port": urlsplit(relay.ws).port, "key": APP["key"]})
 
-        opened = Shop(page, relay, nodes[0])
+        opened = Shop(page, relay, nodes[0], failures)
         await opened.assert_received()
         yield opened
 
@@ -196,6 +208,26 @@ async def test_a_page_gets_neither_its_own_events_nor_a_gap_for_them_and_one_gap
         await app.assert_received()
 
 
+@pytest.mark.parametrize(("status", "missed"), [(403, "gap"), (503, 1)])
+async def test_a_page_recovers_after_an_outage_of_its_application_but_not_after_a_refusal(
+    status: int, missed: int | str
+) -> None:
+    async with cluster(1, more=RECOVERING) as nodes, shop(nodes) as app:
+        signed = len(CHANNELS) - 1
+        await app.go_offline()
+        app.failures.extend([status] * signed)
+        await app.go_online()
+        await app.page.wait_for_function(f"errors === {signed}")
+        await app.publish()
+
+        await app.go_offline()
+        await app.go_online()
+        await app.subscribed()
+        await app.publish()
+        await app.page.wait_for_function("received.every((events) => events.includes(2))")
+        assert await app.page.evaluate("received") == [[0, 1, 2], *[[0, missed, 2]] * signed]
+
+
 @pytest.mark.upgrade
 async def test_a_page_gets_nothing_twice_while_its_nodes_are_upgraded(released: Path) -> None:
     async with cluster(2, start=False, peers=True, more=RECOVERING) as nodes:
@@ -209,10 +241,10 @@ async def test_a_page_gets_nothing_twice_while_its_nodes_are_upgraded(released: 
             await app.go_online()
 
         async with shop(nodes, script_from=new) as app:
-            # The old node sends no positions, so the new one can't know what the page has missed.
-            for node, gaps in ((new, ["gap"]), (old, []), (new, ["gap"])):
+            # The old node neither issues nor reads tickets.
+            for node in (new, old, new):
                 await move_to(app, node)
-                app.expected += gaps
+                app.expected.append(GAP_IF_SIGNED)
                 await app.assert_received()
 
             old.binary = BINARY

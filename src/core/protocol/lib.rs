@@ -27,6 +27,7 @@ pub mod payload;
 pub mod peer;
 pub mod reachability;
 pub mod reliable_channel;
+pub mod removal;
 pub mod status;
 pub mod user;
 pub mod value;

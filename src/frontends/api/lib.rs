@@ -38,6 +38,7 @@ mod outbox;
 mod owners;
 mod params;
 pub mod problems;
+mod pusher_clients;
 pub mod report;
 pub mod requester;
 mod response;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::Requester;
 use super::error::ApiError;
 use super::results::ChangeResult;
-use orbweb_config::{Channels, Namespace};
+use orbweb_config::{Channels, Config, Namespace, PusherApps};
 use orbweb_delivery::event::{HistoryQuery, Reply, RequestKind};
 use orbweb_delivery::shared::Shared;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
@@ -18,15 +18,27 @@ use orbweb_protocol::peer::{
     ConnectionAction, ConnectionSelector, ControlCommand, ControlResult, OperationBody, Query,
     Response,
 };
+use orbweb_protocol::time::WallClock;
 use orbweb_protocol::user::UserChange;
 
 /// The client for requests to slot owners. The modules of the API methods add their own requests to it.
 pub(super) struct OwnerClient {
     pub(super) channels: Channels,
+    pub(super) pusher_apps: PusherApps,
     pub(super) requester: Arc<Requester>,
+    pub(super) wall_clock: WallClock,
 }
 
 impl OwnerClient {
+    pub(super) fn new(config: &Config, requester: Arc<Requester>, wall_clock: WallClock) -> Self {
+        Self {
+            channels: config.channels.clone(),
+            pusher_apps: config.pusher.apps.clone(),
+            requester,
+            wall_clock,
+        }
+    }
+
     pub(super) fn channel(&self, name: &str) -> Result<(Channel, &Namespace), ApiError> {
         let channel =
             Channel::parse(name).map_err(|error| ApiError::BadRequest(error.to_string()))?;

@@ -83,10 +83,7 @@ impl Api {
     ) -> Arc<Self> {
         Arc::new(Self {
             keys: config.api.keys.all(),
-            owners: OwnerClient {
-                channels: config.channels.clone(),
-                requester: Arc::new(Requester::new(engine, shard)),
-            },
+            owners: OwnerClient::new(config, Arc::new(Requester::new(engine, shard)), wall_clock),
             values: ApiValues(store),
             backups: Backups::new(config.slots),
             message_bytes_max: config.client_limits.message_bytes(),
@@ -112,10 +109,7 @@ impl Api {
     pub fn reconfigured(&self, config: &Config, hooks: Hooks) -> Arc<Self> {
         Arc::new(Self {
             keys: config.api.keys.all(),
-            owners: OwnerClient {
-                channels: config.channels.clone(),
-                requester: self.owners.requester.clone(),
-            },
+            owners: OwnerClient::new(config, self.owners.requester.clone(), self.wall_clock),
             values: self.values.clone(),
             backups: self.backups.clone(),
             message_bytes_max: config.client_limits.message_bytes(),

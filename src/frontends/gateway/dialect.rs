@@ -1,6 +1,7 @@
 //! Dialects: adapters for the client protocols of other servers, such as Pusher. The gateway manages connections,
 //! subscriptions and limits as it does for native clients. A [`Dialect`] only translates messages: it has no connection
 //! state, and never blocks.
+mod access;
 pub(crate) mod client;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{ClientId, Position};
 use orbweb_protocol::message::{ClientInfo, Message, Publication, Recover};
+use orbweb_protocol::removal::Alias;
 
 /// Accepts the clients that use a dialect.
 pub trait DialectAcceptor: fmt::Debug + Send + Sync {
@@ -30,6 +32,9 @@ pub trait DialectAcceptor: fmt::Debug + Send + Sync {
 
     /// The dialect with this [`Dialect::id`], if it still exists. Its settings may have been reloaded.
     fn dialect(&self, id: &str) -> Option<Arc<dyn Dialect>>;
+
+    /// Whether only an application may admit clients to this channel, whatever protocol they use.
+    fn is_signed(&self, channel: &Channel) -> bool;
 }
 
 /// The result of a dialect client's handshake.
@@ -165,6 +170,8 @@ pub struct GrantedChannel {
     pub wants_last_publication: bool,
     /// Whether its application has signed the subscription. If so, no backend is called.
     pub is_signed: bool,
+    /// The user id that the signature covers, if any.
+    pub user: Option<Arc<str>>,
     /// Set if the client tracks its positions.
     pub resume: Option<Resume>,
 }
@@ -174,15 +181,26 @@ pub struct GrantedChannel {
 pub struct Resume {
     /// Its position at the end of its previous subscription to the channel.
     pub from: Recover,
+    /// Set if the client has proved that it was subscribed at that position.
+    pub entitlement: Option<Entitlement>,
     /// Its earlier connections. A publication that excludes one of them isn't for this one either.
     pub previous: Vec<ClientId>,
+}
+
+/// A client's right to the publications of a signed channel. It lasts until a backend removes the client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Entitlement {
+    /// The client's user, if its application has named one.
+    pub user: Option<Alias>,
+    /// When the client had this right, in milliseconds since the Unix epoch.
+    pub since_ms: u64,
 }
 
 /// How far a client that resumes has come in a channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
-    /// It has everything up to this position.
-    At(Position),
+    /// It has everything up to this position, and is entitled to what follows.
+    At(Position, Entitlement),
     /// The publication that follows has this offset.
     Next(u64),
     /// The publication with this offset excludes it.

@@ -32,6 +32,7 @@ mod control;
 mod delivery_options;
 mod dialect;
 mod effects;
+mod entitlement;
 mod hook_fields;
 mod hook_state;
 mod hooks;

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use ring::hmac;
 
-use orbweb_config::{Channels, PusherApp, PusherLimits, is_cache_channel};
+use orbweb_config::{
+    Channels, PusherApp, PusherLimits, is_cache_channel, is_presence_channel, is_signed_channel,
+};
 use orbweb_gateway::Origins;
 use orbweb_hooks::webhooks::LocalEvents;
 use orbweb_protocol::channel::{CHANNEL_BYTES_MAX, Channel};
@@ -22,6 +24,8 @@ pub struct App {
     pub(super) id: Arc<str>,
     pub(super) key: String,
     secret: hmac::Key,
+    /// Derived from the secret, so that nothing that the application signs for a client is a ticket.
+    ticket_key: hmac::Key,
     /// The namespace of its channels, including the colon.
     pub(super) prefix: String,
     /// The prefix of its users' IDs in the cluster.
@@ -79,9 +83,11 @@ pub(super) struct ChannelKind {
 
 impl ChannelKind {
     pub(super) fn from_name(name: &str) -> Self {
-        let is_presence = name.starts_with("presence-");
-        let needs_auth = is_presence || name.starts_with("private-");
-        Self { needs_auth, is_presence, is_cache: is_cache_channel(name) }
+        Self {
+            needs_auth: is_signed_channel(name),
+            is_presence: is_presence_channel(name),
+            is_cache: is_cache_channel(name),
+        }
     }
 }
 
@@ -89,11 +95,13 @@ impl App {
     /// Creates an app from its configuration. `origins` are the web origins that may connect.
     pub fn new(app: &PusherApp, channels: &Channels, origins: Origins) -> Self {
         let options = channels.namespaces.get(&app.namespace);
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, app.secret.expose().as_bytes());
         Self {
             id: (*app.id).into(),
             key: app.key.clone(),
-            secret: hmac::Key::new(hmac::HMAC_SHA256, app.secret.expose().as_bytes()),
-            prefix: format!("{}:", app.namespace),
+            ticket_key: hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&secret, b"tickets").as_ref()),
+            secret,
+            prefix: app.channel_prefix(),
             user_prefix: app.user_prefix.clone(),
             client_events: app.client_events,
             public_client_events: app.public_client_events,
@@ -153,8 +161,15 @@ impl App {
 
     /// Signs a message to the application.
     pub(super) fn sign(&self, body: &[u8]) -> String {
-        let signature = hmac::sign(&self.secret, body);
-        signature.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+        sign(&self.secret, body)
+    }
+
+    pub(super) fn sign_ticket(&self, text: &str) -> String {
+        sign(&self.ticket_key, text.as_bytes())
+    }
+
+    pub(super) fn verify_ticket(&self, text: &str, signature: &str) -> bool {
+        verify(&self.ticket_key, text, signature)
     }
 
     /// Verifies `KEY:SIGNATURE` for a string. The signature is compared in constant time.
@@ -165,10 +180,18 @@ impl App {
 
     /// Verifies a signature that has no `KEY:` prefix.
     pub(super) fn verify_signature(&self, text: &str, signature: &str) -> bool {
-        from_hex(signature).is_some_and(|signature| {
-            hmac::verify(&self.secret, text.as_bytes(), &signature).is_ok()
-        })
+        verify(&self.secret, text, signature)
     }
+}
+
+/// The signature of some bytes, in hexadecimal digits.
+fn sign(key: &hmac::Key, bytes: &[u8]) -> String {
+    hmac::sign(key, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Compares a signature in constant time.
+fn verify(key: &hmac::Key, text: &str, signature: &str) -> bool {
+    from_hex(signature).is_some_and(|it| hmac::verify(key, text.as_bytes(), &it).is_ok())
 }
 
 /// Decodes a hexadecimal string.
@@ -265,7 +288,10 @@ pub(super) mod tests {
             ("private-encrypted-cache-a", [true, false, true]),
             ("presence-a", [true, true, false]),
             ("presence-cache-a", [true, true, true]),
-            ("privateer", [false, false, false]),
+            ("private.orders", [true, false, false]),
+            ("privateer", [true, false, false]),
+            ("presence.room", [true, true, false]),
+            ("my-private-a", [false, false, false]),
         ] {
             let ChannelKind { needs_auth, is_presence, is_cache } = ChannelKind::from_name(name);
             assert_eq!([needs_auth, is_presence, is_cache], expected, "{name}");

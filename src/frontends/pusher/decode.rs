@@ -1,5 +1,6 @@
 //! Parses the messages of Pusher clients into gateway actions.
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -177,7 +178,8 @@ fn authorize(
     }
     let channel_data = channel_data.as_deref().filter(|data| !data.is_empty());
     let auth = auth.as_deref().unwrap_or_default();
-    if kind.needs_auth && !is_signed(app, client, name, channel_data, auth) {
+    let signature = kind.needs_auth.then(|| check_signature(app, client, name, channel_data, auth));
+    if signature == Some(Signature::Invalid) {
         let reason = "the signature is missing or invalid: the application and this server need the same key and secret";
         return Err(SubscribeError::new(Cause::App, reason));
     }
@@ -192,7 +194,12 @@ fn authorize(
     };
     let grant = grant.map_err(|reason| SubscribeError::new(Cause::Command, reason))?;
 
-    let resume = resume.as_ref().map(ResumeData::parse).transpose();
+    let user = match signature {
+        Some(Signature::WithData) => channel_data.and_then(|data| signed_user(app, data)),
+        _ => None,
+    };
+
+    let resume = resume.as_ref().map(|resume| resume.parse(app, name)).transpose();
     let resume = resume.map_err(|reason| SubscribeError::new(Cause::Command, reason))?;
     let recovery = match resume {
         // The namespace decides.
@@ -204,26 +211,51 @@ fn authorize(
         grant: Grant { recovery, ..grant },
         wants_last_publication: kind.is_cache,
         is_signed: kind.needs_auth,
+        user,
         resume,
     })
 }
 
-/// Whether the application has signed a subscription. In a private channel, the signature may cover `channel_data`.
-fn is_signed(
+/// What the application has signed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Signature {
+    Invalid,
+    /// Only the connection and the channel.
+    WithoutData,
+    /// Also `channel_data`.
+    WithData,
+}
+
+/// Verifies the signature of a subscription. In a private channel, it may cover `channel_data`.
+fn check_signature(
     app: &App,
     client: &ClientInfo,
     name: &str,
     channel_data: Option<&str>,
     auth: &str,
-) -> bool {
+) -> Signature {
     let signed = format!("{}:{name}", socket_id(client.client));
     // Names may contain colons. The data is an object and no name continues like one, so a signature fits only one
     // channel.
     let is_object = |text: &str| text.trim_start().starts_with('{');
     let covers = |data: &str| is_object(data) && app.verify_auth(&format!("{signed}:{data}"), auth);
     let may_omit_data = channel_data.is_none() || !ChannelKind::from_name(name).is_presence;
-    !name.split(':').any(is_object)
-        && (channel_data.is_some_and(covers) || (may_omit_data && app.verify_auth(&signed, auth)))
+    if name.split(':').any(is_object) {
+        Signature::Invalid
+    } else if channel_data.is_some_and(covers) {
+        Signature::WithData
+    } else if may_omit_data && app.verify_auth(&signed, auth) {
+        Signature::WithoutData
+    } else {
+        Signature::Invalid
+    }
+}
+
+/// The user that signed `channel_data` names, if any.
+fn signed_user(app: &App, channel_data: &str) -> Option<Arc<str>> {
+    let data: ChannelData<'_> = serde_json::from_str(channel_data).ok()?;
+    let (id, _) = user_id::parse(data.user_id)?;
+    Some(app.cluster_user(&id).into())
 }
 
 /// The identity of a member, from the `channel_data` that the application signed.

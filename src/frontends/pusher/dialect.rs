@@ -55,6 +55,12 @@ impl DialectAcceptor for Apps {
     fn dialect(&self, id: &str) -> Option<Arc<dyn Dialect>> {
         self.by_key(id).map(|app| app.clone() as _)
     }
+
+    fn is_signed(&self, channel: &Channel) -> bool {
+        let mut names =
+            self.all.iter().filter_map(|app| channel.as_str().strip_prefix(&*app.prefix));
+        names.any(|name| ChannelKind::from_name(name).needs_auth)
+    }
 }
 
 impl Dialect for App {
@@ -103,7 +109,7 @@ impl Dialect for App {
     fn encode_progress(&self, channel: &str, progress: Progress) -> Vec<u8> {
         // The messages for a user have no position: they wait in the inbox.
         match channel.strip_prefix(&*self.prefix) {
-            Some(name) => resume::encode_progress(name, progress),
+            Some(name) => resume::encode_progress(self, name, progress),
             None => Vec::new(),
         }
     }

@@ -13,13 +13,13 @@ use futures_util::future::join_all;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::app::{App, Apps, ChannelKind, USER_CHANNEL_PREFIX};
 use super::auth::{AuthError, SignedRequest};
 use super::schema::{
-    BatchBody, ChannelsResult, ClientCount, EventBody, HistoryResult, ListedUser, PresenceEntry,
-    PresenceResult, PresenceStatsResult,
+    BatchBody, ChannelsResult, ClientCount, DisconnectResult, EventBody, HistoryResult, ListedUser,
+    PresenceEntry, PresenceResult, PresenceStatsResult,
 };
 use super::user_id::UserId;
 use super::{health, resume};
@@ -35,6 +35,8 @@ const CALLER: &str = "pusher";
 /// How many channels are queried concurrently, and the timeout for all queries of a request.
 const QUERY_CONCURRENCY: usize = 32;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long `terminate_connections` waits for pages to sign in. They ask for that and for their channels at the same time.
+const SIGN_IN_WAIT: Duration = Duration::from_secs(2);
 
 /// The shared state of the handlers.
 #[derive(Clone)]
@@ -366,6 +368,23 @@ async fn terminate(
     let caller = state.authenticate(path.get("id").map(String::as_str), request).await?;
     let user = path.get("user").map_or("", String::as_str);
     let params = json!({ "user": caller.app.cluster_user(user) });
-    let _result: Value = caller.call("disconnect", &params).await?;
-    json_response(&json!({}))
+    let DisconnectResult { unidentified } = caller.call("disconnect", &params).await?;
+    if unidentified.is_none() {
+        return json_response(&json!({}));
+    }
+
+    // Only those count that don't sign in soon. The others are closed, if they turn out to be the user's.
+    let before = caller.api.unidentified_clients(&caller.app.prefix).await?;
+    sleep(SIGN_IN_WAIT).await;
+    let after = caller.api.unidentified_clients(&caller.app.prefix).await?;
+    let _result: DisconnectResult = caller.call("disconnect", &params).await?;
+    let unidentified = before.intersection(&after).count();
+    if unidentified == 0 {
+        return json_response(&json!({}));
+    }
+
+    let reason = format!(
+        "the user's known connections are closed, but {unidentified} connections with private channels have no user, and may be this user's: let pages sign in, or call `unsubscribe` of the server API for each channel"
+    );
+    Err(HttpError(StatusCode::CONFLICT, reason))
 }

@@ -138,6 +138,13 @@ pub(super) struct BroadcastError {
     pub(super) message: String,
 }
 
+/// Result of `disconnect`.
+#[derive(Deserialize)]
+pub(super) struct DisconnectResult {
+    /// The number of connections whose user is unknown, if there are any.
+    pub(super) unidentified: Option<u64>,
+}
+
 /// Result of `history`.
 #[derive(Deserialize)]
 pub(super) struct HistoryResult {

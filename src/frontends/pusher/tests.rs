@@ -12,6 +12,7 @@ use orbweb_gateway::GatewayConfig;
 use orbweb_hooks::{HookStats, Hooks};
 use orbweb_protocol::codes::ErrorCode;
 
+mod access;
 #[expect(dead_code, reason = "the gateway's own tests use the rest")]
 #[path = "../gateway/tests/fake_core.rs"]
 mod fake_core;
@@ -30,7 +31,11 @@ fn pusher_config() -> GatewayConfig {
     let chat = config.channels.namespaces["chat"].clone();
     config.channels.namespaces.insert(
         "app".to_owned(),
-        orbweb_config::Namespace { join_leave: with_join_leave.join_leave, ..chat },
+        orbweb_config::Namespace {
+            join_leave: with_join_leave.join_leave,
+            allow_history: false,
+            ..chat
+        },
     );
     config.dialect_acceptor = Apps::new([app()], "").map(|apps| apps as _);
     config

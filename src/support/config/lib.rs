@@ -79,7 +79,7 @@ pub use outbox::OutboxConfig;
 pub use ports::{PortAddress, PortLimits, PortProtocol, PortsConfig, RedisConfig, WorkermanConfig};
 pub use pusher::{
     PusherApp, PusherApps, PusherConfig, PusherLimits, PusherWebhook, PusherWebhooks,
-    is_cache_channel,
+    is_cache_channel, is_presence_channel, is_signed_channel,
 };
 pub use quota::Quota;
 pub use secret::SecretString;

@@ -108,6 +108,17 @@ declare_settings! {
     }
 }
 
+/// Whether a Pusher channel name needs a signature. Pusher's prefixes end with a dash, but Reverb's don't, so its
+/// applications rely on names such as `private.orders` being protected.
+pub fn is_signed_channel(name: &str) -> bool {
+    name.starts_with("private") || is_presence_channel(name)
+}
+
+/// Whether a Pusher channel name is that of a presence channel.
+pub fn is_presence_channel(name: &str) -> bool {
+    name.starts_with("presence")
+}
+
 fn is_path_prefix(path: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~/".contains(&byte);
     path.is_empty() || (path.starts_with('/') && path.bytes().all(is_allowed))
@@ -237,6 +248,11 @@ impl PusherApp {
             table.extend(value.map(|value| (name.to_owned(), value)));
         }
         table
+    }
+
+    /// What the names of the app's channels begin with in the cluster.
+    pub fn channel_prefix(&self) -> String {
+        format!("{}:", self.namespace)
     }
 
     /// Whether the app has a hook for its webhooks.

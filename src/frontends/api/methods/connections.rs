@@ -12,6 +12,7 @@ use crate::content::client_payload;
 use crate::error::ApiError;
 use crate::owners::OwnerClient;
 use crate::params::{Params, missing_field};
+use crate::pusher_clients::{Closed, UNIDENTIFIED_FIELD};
 use crate::schema::*;
 use orbweb_config::ApiRight::{Manage, Read};
 use orbweb_protocol::codes::DisconnectCode;
@@ -66,7 +67,10 @@ pub(super) const METHODS: &[ApiMethod] = &[
                 ),
             ],
         ],
-        result: CONNECTION_COUNT,
+        result: &[
+            required("connections", Unsigned, "The number of closed connections."),
+            UNIDENTIFIED_FIELD,
+        ],
         run: run!(owners.disconnect),
     },
     ApiMethod {
@@ -157,7 +161,7 @@ pub(super) struct ConnectionToken {
 }
 
 impl OwnerClient {
-    async fn disconnect(&self, mut fields: Params<'_>) -> Result<ConnectionCount, ApiError> {
+    async fn disconnect(&self, mut fields: Params<'_>) -> Result<Closed, ApiError> {
         let whitelist: Vec<String> = fields.optional("whitelist")?.unwrap_or_default();
         let except = whitelist.iter().map(|client| client_id(client)).collect();
         fields.reject_unsupported(&["label_filter", "all_users"])?;
@@ -170,7 +174,7 @@ impl OwnerClient {
         };
         let (code, reason) =
             close.map(parse_close_reason).transpose()?.flatten().unwrap_or_else(default_reason);
-        self.apply_and_count(&user, selection, ConnectionAction::Close { code, reason }).await
+        self.close_connections(&user, selection, ConnectionAction::Close { code, reason }).await
     }
 
     async fn refresh(&self, mut fields: Params<'_>) -> Result<ConnectionCount, ApiError> {
@@ -192,7 +196,8 @@ impl OwnerClient {
             info if info.is_empty() => ConnectionAction::Refresh(expires_at),
             info => ConnectionAction::Renew { expires: expires_at, info },
         };
-        self.apply_and_count(&user, selection, action).await
+        let connections = self.control_connections(&user, selection, action).await?.len();
+        Ok(ConnectionCount { connections })
     }
 
     /// Describes the connections of a user, or those of anonymous clients.
@@ -231,17 +236,6 @@ impl OwnerClient {
             channels.entry(channel).or_default().connections += 1;
         }
         Ok(UserChannelsResult { channels })
-    }
-
-    async fn apply_and_count(
-        &self,
-        user: &str,
-        selection: ConnectionSelector,
-        action: ConnectionAction,
-    ) -> Result<ConnectionCount, ApiError> {
-        Ok(ConnectionCount {
-            connections: self.control_connections(user, selection, action).await?.len(),
-        })
     }
 }
 

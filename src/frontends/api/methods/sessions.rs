@@ -9,6 +9,7 @@ use crate::content::client_payload;
 use crate::error::ApiError;
 use crate::owners::{OwnerClient, unexpected_reply};
 use crate::params::{Params, missing_field};
+use crate::pusher_clients::{Closed, UNIDENTIFIED_FIELD};
 use crate::results::{AttributesResult, CHANGE_RESULT, ChangeResult};
 use crate::schema::*;
 use orbweb_config::ApiRight::{Manage, Read};
@@ -71,6 +72,7 @@ pub(super) const METHODS: &[ApiMethod] = &[
         ],
         result: &[
             required("connections", Unsigned, "The number of closed connections."),
+            UNIDENTIFIED_FIELD,
             required("attributes", Unsigned, "The number of deleted attributes."),
             required("subscriptions", Unsigned, "The number of deleted subscriptions."),
         ],
@@ -95,7 +97,8 @@ pub(super) struct InboxResult {
 /// Result of `session_end`.
 #[derive(Serialize)]
 pub(super) struct EndResult {
-    connections: usize,
+    #[serde(flatten)]
+    closed: Closed,
     attributes: usize,
     subscriptions: usize,
 }
@@ -134,19 +137,15 @@ impl Api {
             code: code.code(),
             reason: code.close_reason("the session has ended").into(),
         };
-        let closed =
-            owners.control_connections(&user, ConnectionSelector::default(), close).await?;
+        let closed = owners.close_connections(&user, ConnectionSelector::default(), close).await?;
         if invalidates_tokens {
             self.revoke(&user, TokenRevocation::IssuedBefore(self.unix_seconds() + 1), None)
                 .await?;
         }
         let (attributes, channels) =
             tokio::try_join!(owners.attributes(&user, None), owners.subscriptions(&user))?;
-        let result = EndResult {
-            connections: closed.len(),
-            attributes: attributes.len(),
-            subscriptions: channels.len(),
-        };
+        let result =
+            EndResult { closed, attributes: attributes.len(), subscriptions: channels.len() };
         let deletions = attributes.into_iter().map(|it| UserChange::Delete { key: it.key });
         let changes: Vec<_> =
             deletions.chain(channels.into_iter().map(UserChange::Unsubscribe)).collect();

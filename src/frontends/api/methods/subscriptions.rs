@@ -202,7 +202,9 @@ impl OwnerClient {
             self.wait_until_applied(&user, channel.clone()).await?;
         }
         // This also removes subscriptions that were made by clients or by their tokens.
-        self.control_connections(&user, selection, ConnectionAction::Unsubscribe(channel)).await?;
+        let unsubscribe = ConnectionAction::Unsubscribe(channel.clone());
+        self.control_connections(&user, selection.clone(), unsubscribe).await?;
+        self.unsubscribe_pusher_clients(&user, selection, &channel).await?;
         Ok(result)
     }
 

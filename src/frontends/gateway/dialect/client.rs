@@ -3,21 +3,23 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
+use super::access::Access;
 use super::{Dialect, Progress};
 use orbweb_centrifuge::{Push, SubscribeResult};
-use orbweb_protocol::ids::ClientId;
+use orbweb_protocol::ids::{ClientId, Position};
 
 /// A dialect, and what its client has asked for.
 #[derive(Debug, Clone)]
 pub(crate) struct DialectClient {
     pub(crate) dialect: Arc<dyn Dialect>,
+    pub(crate) access: Access,
     /// This connection, and the recent ones of a client that resumes. Empty for any other client.
     own_connections: Vec<ClientId>,
 }
 
 impl DialectClient {
     pub(crate) fn new(dialect: Arc<dyn Dialect>) -> Self {
-        Self { dialect, own_connections: Vec::new() }
+        Self { dialect, access: Access::default(), own_connections: Vec::new() }
     }
 
     /// Sends the client its positions from now on.
@@ -61,9 +63,14 @@ impl DialectClient {
             append_line(&mut messages, &self.encode_progress(channel, Progress::Gap));
         }
         if let Some(position) = result.position {
-            append_line(&mut messages, &self.encode_progress(channel, Progress::At(position)));
+            append_line(&mut messages, &self.encode_position(channel, position));
         }
         messages
+    }
+
+    /// Encodes the position of a client that resumes. It includes the entitlement, so clients can't share it.
+    pub(crate) fn encode_position(&self, channel: &str, position: Position) -> Vec<u8> {
+        self.encode_progress(channel, Progress::At(position, self.access.entitlement()))
     }
 }
 
@@ -84,9 +91,6 @@ pub(crate) fn encode_with_position(dialect: &dyn Dialect, push: &Push<'_>) -> Ve
             append_line(&mut messages, &dialect.encode_push(push));
             messages
         }
-        Push::Subscribe { channel, result } => result
-            .position
-            .map_or_else(Vec::new, |it| dialect.encode_progress(channel, Progress::At(it))),
         _ => dialect.encode_push(push),
     }
 }

@@ -10,6 +10,7 @@ use orbweb_centrifuge::command::ConnectRequest;
 use orbweb_protocol::codes::DisconnectCode;
 use orbweb_protocol::ids::ClientId;
 use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector, Subscription};
+use orbweb_protocol::removal::Alias;
 use orbweb_protocol::user::TokenRevocation;
 
 use super::auth::REVOKED;
@@ -117,6 +118,18 @@ impl Session {
         }
     }
 
+    /// Whether a control command is for this connection.
+    pub(crate) fn is_selected(&self, selection: &ConnectionSelector) -> bool {
+        selection.matches(self.info.client, self.metadata.session) || self.has_alias(selection)
+    }
+
+    /// Whether a control command selects this connection by an alias.
+    pub(crate) fn has_alias(&self, selection: &ConnectionSelector) -> bool {
+        self.dialect.as_ref().zip(selection.session).is_some_and(|(client, alias)| {
+            client.access.has_alias(Alias(alias)) && selection.matches(self.info.client, alias)
+        })
+    }
+
     /// Executes a control command. Returns `None` if the command doesn't select this connection. Otherwise returns the
     /// requested description, which is empty for most commands. `unread_bytes` is the size of the client's backlog. The
     /// shard closes connections itself.
@@ -128,15 +141,20 @@ impl Session {
         ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Option<Bytes> {
-        if !selection.matches(self.info.client, self.metadata.session) {
+        if !self.is_selected(selection) {
             return None;
         }
         match action {
             ConnectionAction::Describe => {
                 return Some(self.describe(unread_bytes, effects.wire, ctx));
             }
+            // The caller compares two lists of the connections that have no user.
+            ConnectionAction::Count if self.has_alias(selection) => {
+                return Some(Bytes::copy_from_slice(&self.info.client.0.to_le_bytes()));
+            }
             ConnectionAction::Count | ConnectionAction::Close { .. } => {}
             ConnectionAction::Unsubscribe(channel) => {
+                self.revoke_signature(channel, selection, effects);
                 self.assignments.suppress(channel);
                 self.force_unsubscribe(channel, ctx, effects);
             }

@@ -5,12 +5,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::assignments::Assignments;
-use crate::dialect::{ClientAction, DialectHandshake, GrantedChannel, Resume};
+use super::entitlement::RemovalCheck;
+use crate::dialect::client::DialectClient;
+use crate::dialect::{ClientAction, DialectHandshake, Entitlement, GrantedChannel, Resume};
 use crate::mutant::{Rule, is_disabled};
 use orbweb_centrifuge::command::ConnectRequest;
+use orbweb_config::permissions::{Permission, Requester};
 use orbweb_delivery::event::Recover;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::{DisconnectCode, ErrorCode};
+use orbweb_protocol::peer::ConnectionSelector;
+use orbweb_protocol::removal::Alias;
 
 use super::control::ConnectionMetadata;
 use super::refusal::hook_unsupported;
@@ -116,10 +121,12 @@ impl Session {
     /// Subscribes the client to an authorized channel. If it is already subscribed, confirms the subscription again.
     fn subscribe_granted(
         &mut self,
-        GrantedChannel { channel, grant, wants_last_publication, is_signed, resume }: GrantedChannel,
+        granted: GrantedChannel,
         ctx: Context<'_>,
         effects: &mut Effects,
     ) -> Result<(), CommandRefusal> {
+        let GrantedChannel { channel, grant, wants_last_publication, is_signed, user, resume } =
+            granted;
         if let Some(subscription) = self.subscriptions.all.get(&channel) {
             if subscription.state == SubscriptionState::Active {
                 effects.confirm_subscription(&channel);
@@ -147,13 +154,31 @@ impl Session {
         ctx.check_memory(grant.bytes())?;
         self.subscriptions.check_can_add(&channel, &Assignments::default(), ctx)?;
 
-        let from = match self.start_resuming(resume) {
-            // A position must not open a history that the namespace doesn't offer for recovery.
-            Recover::From(_) if !can_recover(Some(&grant), &namespace) => Recover::Unknown,
-            from => from,
-        };
-        let grant = grant.tracked(&ctx.rules.memory).into_non_default();
+        if is_signed && !self.accept_signature(&channel, user.as_deref(), ctx) {
+            // The application must sign again, for a new connection.
+            effects.close = Some(DisconnectCode::ForceReconnect);
+            return Ok(());
+        }
+
+        let reader =
+            Requester { user: user.as_deref().unwrap_or(&self.info.user), subscribed: true };
+        let may_read_history =
+            !is_signed || namespace.permits(Permission::History, &channel, reader).is_ok();
+        let entitlement = resume.as_ref().and_then(|resume| resume.entitlement);
         let start = if wants_last_publication { Start::Last } else { Start::Client };
+        let (from, start) = match self.start_resuming(resume) {
+            // A position must not open a history that the namespace doesn't offer for recovery.
+            Recover::From(_) if !can_recover(Some(&grant), &namespace) => (Recover::Unknown, start),
+            from @ Recover::From(_) if !may_read_history && !wants_last_publication => {
+                match self.removal_check(entitlement, &channel, ctx) {
+                    Some(check) => (from, Start::Unchecked(check)),
+                    None => (Recover::Unknown, start),
+                }
+            }
+            from => (from, start),
+        };
+
+        let grant = grant.tracked(&ctx.rules.memory).into_non_default();
         if self.quota.count_subscription(channel.as_str()).is_ok() {
             self.start_server_side(&channel, grant, from, start, ctx, effects);
             return Ok(());
@@ -166,11 +191,74 @@ impl Session {
         Ok(())
     }
 
+    /// Records a signed subscription. Returns false if the signature may be one that the backend has revoked.
+    fn accept_signature(
+        &mut self,
+        channel: &Channel,
+        user: Option<&str>,
+        ctx: Context<'_>,
+    ) -> bool {
+        let DialectClient { dialect, access, .. } = self.dialect_client();
+        if !access.accepts_signature(channel) {
+            return false;
+        }
+
+        access.add_subscription(dialect.prefixes().0, ctx.unix_ms);
+        if let Some(user) = user {
+            access.add_user(user);
+        }
+        true
+    }
+
+    /// What remains to be checked before the client resumes a signed channel; `None` if it may not.
+    fn removal_check(
+        &self,
+        earlier: Option<Entitlement>,
+        channel: &Channel,
+        ctx: Context<'_>,
+    ) -> Option<RemovalCheck> {
+        let user = self.dialect.as_ref()?.access.entitlement().user;
+        RemovalCheck::new(earlier?, user, channel, ctx.unix_ms)
+    }
+
+    /// Tells a client of a dialect that the backend removes it from a channel, and keeps it from returning with the same
+    /// signature.
+    pub(super) fn revoke_signature(
+        &mut self,
+        channel: &Channel,
+        selection: &ConnectionSelector,
+        effects: &mut Effects,
+    ) {
+        let Some(client) = self.dialect.as_mut() else { return };
+        let is_subscribed = self.subscriptions.all.get(channel).is_some();
+        if selection.session.is_some_and(|alias| client.access.is_unidentified(Alias(alias))) {
+            // Only the application knows whose connection this is. It decides when the client reconnects.
+            if is_subscribed {
+                effects.close = Some(DisconnectCode::ForceReconnect);
+            }
+            return;
+        }
+
+        Arc::make_mut(client).access.revoke(channel);
+        if is_subscribed && channel.as_str().starts_with(client.prefixes().0) {
+            let reason = "the application has unsubscribed this client";
+            effects.push_raw(&client.encode_error(
+                Some(channel),
+                ErrorCode::PermissionDenied,
+                reason,
+            ));
+        }
+    }
+
+    fn dialect_client(&mut self) -> &mut DialectClient {
+        Arc::make_mut(self.dialect.as_mut().expect("a dialect has parsed the request"))
+    }
+
     /// Records that the client tracks its positions, if it does. Returns the start of its recovery.
     fn start_resuming(&mut self, resume: Option<Resume>) -> Recover {
-        let Some(Resume { from, previous }) = resume else { return Recover::No };
-        let dialect = self.dialect.as_mut().expect("a dialect has parsed the request");
-        Arc::make_mut(dialect).start_resuming(self.info.client, previous);
+        let Some(Resume { from, previous, .. }) = resume else { return Recover::No };
+        let client = self.info.client;
+        self.dialect_client().start_resuming(client, previous);
         from
     }
 
@@ -197,6 +285,7 @@ impl Session {
             .acquire_for_user(&user)
             .map_err(|exceeded| limit_refusal(exceeded.disconnect(), exceeded))?;
         ctx.check_memory(info.len())?;
+        self.dialect_client().access.add_user(&user);
         self.info.user = user;
         self.info.conn_info = ctx.rules.memory.track_client_bytes(info);
 

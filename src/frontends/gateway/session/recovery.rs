@@ -7,6 +7,7 @@ use orbweb_protocol::ids::Position;
 use orbweb_protocol::message::Publication;
 use orbweb_protocol::peer::{Replay, Subscribed};
 
+use super::entitlement::RemovalCheck;
 use super::{Context, SubscribeParams};
 
 /// Where a recoverable subscription starts.
@@ -14,6 +15,8 @@ use super::{Context, SubscribeParams};
 pub(super) enum Start {
     /// At the client's position, or at the end of the stream if it has none.
     Client,
+    /// The same once this check has shown that the client is entitled to what it has missed.
+    Unchecked(RemovalCheck),
     /// With the last publication, unless the client has it.
     Last,
     /// Where the subscription began, according to the user's record.
@@ -75,6 +78,7 @@ impl SubscribeParams {
     pub(super) fn recover(&self) -> Recover {
         match (self.start, self.from) {
             (Start::Last, _) => Recover::Last,
+            (Start::Unchecked(_), _) => Recover::Unknown,
             (Start::Stored(position), Recover::No) | (Start::Rewound(position), _) => {
                 Recover::Since(position)
             }

@@ -46,10 +46,22 @@ impl RequestBuilder<'_> {
         let subscribed = self.subscriptions.is_subscriber(channel);
         let client = Requester { user: &self.client.user, subscribed };
         let code = ErrorCode::PermissionDenied;
+        if (!subscribed || permission == Permission::Subscribe) && self.is_signed(channel) {
+            let reason = "a private or presence channel of a Pusher app needs a subscription token";
+            return Err(CommandRefusal::new(code, reason));
+        }
+
         namespace.permits(permission, channel, client).map_err(|denied| match denied {
             Denied::OptionNotSet(option) => setting_disabled(code, channel, option, self.ctx),
             Denied::Never(reason) => CommandRefusal::new(code, reason),
         })
+    }
+
+    /// Whether a channel is closed to clients that its application hasn't admitted. Development mode opens all.
+    fn is_signed(&self, channel: &Channel) -> bool {
+        let rules = self.ctx.rules;
+        !rules.channels.dev
+            && rules.dialect_acceptor.as_ref().is_some_and(|it| it.is_signed(channel))
     }
 
     /// Builds a publication to the other subscribers of a channel. It isn't stored in the history.

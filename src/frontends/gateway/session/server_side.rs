@@ -6,7 +6,8 @@ use crate::rules::Rules;
 use orbweb_centrifuge::{Content, Push, SubscribeResult};
 use orbweb_delivery::event::{Recover, Reply, RequestKind};
 use orbweb_protocol::channel::Channel;
-use orbweb_protocol::peer::Subscribed;
+use orbweb_protocol::peer::{Query, Response, Subscribed};
+use orbweb_protocol::removal::{LOG_OPTIONS, LOG_QUERY};
 
 use super::recovery::{PendingReplay, Recovery};
 use super::subscribe::REPLACED;
@@ -87,6 +88,7 @@ impl Session {
         let recoverable = ctx.rules.channels.of(channel).filter(|it| can_recover(grant, it));
         let start = match recoverable.map(Start::default_in) {
             None => Start::Client,
+            Some(_) if matches!(start, Start::Unchecked(_)) => start,
             Some(_) if ctx.rules.offline_messages && self.is_own_inbox(channel) => Start::Unread,
             Some(_) if self.dialect.is_some() && start != Start::Last => Start::Client,
             Some(Start::Last) => Start::Last,
@@ -100,7 +102,7 @@ impl Session {
         rules.tracks_receipts() && self.is_own_inbox(channel)
     }
 
-    /// Requests a server-side subscription that isn't ready.
+    /// Requests a server-side subscription that isn't ready, or the log of removals that it waits for.
     fn request_server_side(
         &mut self,
         channel: &Channel,
@@ -121,14 +123,25 @@ impl Session {
         let SubscriptionState::NotReady { params } = &subscription.state else {
             unreachable!("the subscription was requested already: {subscription:?}");
         };
-        let request_kind = RequestKind::Subscribe {
-            client: self.info.client,
-            info: subscription.presence_info(&self.info, &namespace),
-            recover: params.recover(),
-        };
         let expected_reply = Some(ExpectedReply::ServerSide { channel: channel.clone(), attempt });
-        let (channel, options) = (channel.clone(), namespace.options());
-        let outbound = OutboundRequest { channel, options, kind: request_kind, expected_reply };
+        let outbound = match params.start {
+            Start::Unchecked(check) => OutboundRequest {
+                channel: check.subject.log(),
+                options: LOG_OPTIONS,
+                kind: RequestKind::Read(Query::History(LOG_QUERY)),
+                expected_reply,
+            },
+            _ => OutboundRequest {
+                channel: channel.clone(),
+                options: namespace.options(),
+                kind: RequestKind::Subscribe {
+                    client: self.info.client,
+                    info: subscription.presence_info(&self.info, &namespace),
+                    recover: params.recover(),
+                },
+                expected_reply,
+            },
+        };
         self.requests.send(outbound, &ctx.rules.client_limits, effects)?;
         subscription.state = SubscriptionState::Pending { attempt, params: params.clone() };
         Ok(())
@@ -150,6 +163,15 @@ impl Session {
             }
             _ => return,
         };
+
+        if let (Start::Unchecked(check), Reply::Read(response)) = (params.start, &reply)
+            && let Response::History { publications, .. } = &**response
+        {
+            check.apply(publications, &channel, &mut params);
+            subscription.state = SubscriptionState::NotReady { params };
+            effects.needs_retry |= self.request_server_side(&channel, ctx, effects).is_err();
+            return;
+        }
 
         match reply {
             // No session starts without its record, which has the revocations.

@@ -166,7 +166,10 @@ impl<S: Socket> Shard<S> {
     ) {
         let mut connections = Vec::new();
         let keys = match inbox.is_anonymous() {
-            true => self.connections.keys(|connection| connection.session.is_anonymous()),
+            true => self.connections.keys(|Connection { session, .. }| {
+                session.has_alias(selection)
+                    || session.is_anonymous() && session.is_selected(selection)
+            }),
             false => self
                 .connections
                 .subscriber_keys(self.subscriptions.hub.subscribers(inbox), |_| true),
@@ -233,11 +236,13 @@ impl<S: Socket> Shard<S> {
             let Some((push, drop_policy)) = push(subscriber) else { continue };
             let Some(connection) = self.connections.slab.get_mut(*index) else { continue };
             let HubSubscriber { wire, filter_id, .. } = *subscriber;
+            let translated;
             let (frame, drop_policy) = match filter_id {
-                None if wire == WireFormat::Dialect => match push.translated(&connection.session) {
-                    Some(frame) => (frame, drop_policy),
-                    None => continue,
-                },
+                None if wire == WireFormat::Dialect => {
+                    translated = push.translated(&connection.session);
+                    let Some(frame) = translated.as_deref() else { continue };
+                    (frame, drop_policy)
+                }
                 None => (push.frame(wire), drop_policy),
                 Some(filter_id) => {
                     match filters.frame(filter_id, channel, push, drop_policy, wire) {

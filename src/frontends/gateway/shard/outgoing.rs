@@ -1,4 +1,5 @@
 //! Encodes a push lazily, once for all clients that need the same frame.
+use std::borrow::Cow;
 use std::cell::OnceCell;
 use std::sync::Arc;
 
@@ -172,8 +173,15 @@ impl<'a> OutgoingPush<'a> {
 
     /// The frames for a client that uses a dialect; `None` if it gets nothing. The first client that needs them triggers
     /// the translation.
-    pub(super) fn translated(&self, session: &Session) -> Option<&Bytes> {
+    pub(super) fn translated(&self, session: &Session) -> Option<Cow<'_, Bytes>> {
         let client = session.dialect.as_deref()?;
+        if let Push::Subscribe { channel, result } = &self.push
+            && client.resumes()
+        {
+            let frames = dialect_frames(&client.encode_position(channel, result.position?));
+            return (!frames.is_empty()).then_some(Cow::Owned(frames));
+        }
+
         let dialect: &dyn Dialect = &**client;
         let translated = self.translated.get_or_init(|| {
             let except = self.message().and_then(|message| dialect.excluded_client(message));
@@ -196,7 +204,7 @@ impl<'a> OutgoingPush<'a> {
                 .skipped
                 .get_or_init(|| dialect_frames(&encode_skipped(dialect, &self.push))),
         };
-        (!frames.is_empty()).then_some(frames)
+        (!frames.is_empty()).then_some(Cow::Borrowed(frames))
     }
 
     /// The frame for delta subscribers whose previous payload is `base`. All recipients of this push that have a base

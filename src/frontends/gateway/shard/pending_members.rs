@@ -1,4 +1,6 @@
 //! Activates subscriptions that wait for a channel's member list, and notifies subscribers when users join or leave.
+use std::borrow::Cow;
+
 use super::Shard;
 use super::deliver::publication_push;
 use super::members::{PendingMember, PendingMembers};
@@ -69,7 +71,9 @@ impl<S: Socket> Shard<S> {
             let list = list.get_or_insert_with(encode).clone();
             let trailing = match &last_event {
                 _ if trailing.is_empty() => None,
-                Some(last_event) if !dialect.resumes() => last_event.translated(session).cloned(),
+                Some(last_event) if !dialect.resumes() => {
+                    last_event.translated(session).map(Cow::into_owned)
+                }
                 _ => Some(wire.frames(&trailing)),
             };
 

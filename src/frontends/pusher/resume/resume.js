@@ -5,11 +5,13 @@
  * The parts of pusher-js that this script uses.
  * @typedef {object} PusherClient
  * @property {(event: string, data: object, channel?: string) => boolean} send_event
- * @property {(name: string) => object | undefined} channel
- * @property {() => { subscribed: boolean }[]} allChannels
+ * @property {(name: string) => PusherChannel | undefined} channel
+ * @property {() => PusherChannel[]} allChannels
  * @property {{ socket_id?: string, bind_global(listener: (kind: string, message: PusherMessage) => void): unknown }} connection
  *
- * @typedef {{ event: string, channel?: string, data: { epoch?: string, offset?: number, next?: number } }} PusherMessage
+ * @typedef {{ subscribed: boolean, bind(event: string, listener: (error?: { status?: number }) => void): unknown }} PusherChannel
+ *
+ * @typedef {{ event: string, channel?: string, data: { epoch?: string, offset?: number, next?: number, code?: number } }} PusherMessage
  *
  * The position of the page in one channel.
  * @typedef {object} ChannelPosition
@@ -22,6 +24,8 @@
 (() => {
   /** How many connections are remembered, so that `toOthers()` still excludes this page. */
   const SOCKET_IDS_MAX = 8;
+  /** The error with which the backend closes the connections of a user. */
+  const UNAUTHORIZED = 4009;
 
   /** @type {WeakSet<PusherClient>} */
   const enabled = new WeakSet();
@@ -44,14 +48,30 @@
     }
   }
 
+  /**
+   * Whether an authorization has failed without a decision: the application was unreachable or overloaded.
+   * @param {number | undefined} status
+   */
+  function isOutage(status) {
+    return status !== undefined && (status === 0 || status === 408 || status === 429 || status >= 500);
+  }
+
   /** @param {PusherClient} pusher */
   function enable(pusher) {
     // The library makes a new object for a channel that the page has left and joined again. That one starts anew.
     /** @type {WeakMap<object, ChannelPosition>} */
     const positions = new WeakMap();
-    for (const channel of pusher.allChannels()) {
-      if (channel.subscribed) positions.set(channel, {});
+
+    /** A page that was refused isn't entitled to what follows, so it gets a gap when it is admitted again. */
+    const forget = (/** @type {PusherChannel} */ channel) => positions.has(channel) && positions.set(channel, {});
+
+    /** @param {PusherChannel} channel */
+    function track(channel) {
+      positions.set(channel, {});
+      channel.bind("pusher:subscription_error", (error) => isOutage(error?.status) || forget(channel));
     }
+
+    pusher.allChannels().filter((channel) => channel.subscribed).forEach(track);
     let socketIds = pusher.connection.socket_id ? [pusher.connection.socket_id] : [];
 
     // Global listeners run first, so an exception in the application's listener doesn't affect the position.
@@ -60,11 +80,13 @@
         socketIds = [...socketIds, pusher.connection.socket_id].slice(-SOCKET_IDS_MAX);
       }
 
+      if (kind === "message" && message.event === "pusher:error" && message.data?.code === UNAUTHORIZED) {
+        pusher.allChannels().forEach(forget);
+      }
+
       const channel = kind === "message" && message.channel && pusher.channel(message.channel);
       if (!channel) return;
-      if (message.event === "pusher_internal:subscription_succeeded" && !positions.has(channel)) {
-        positions.set(channel, {});
-      }
+      if (message.event === "pusher_internal:subscription_succeeded" && !positions.has(channel)) track(channel);
       const position = positions.get(channel);
       if (position) advance(position, message);
     });

@@ -1,5 +1,7 @@
 //! Clients that resume get their positions, and the events that they have missed.
 use super::*;
+use orbweb_protocol::channel::Channel;
+use orbweb_protocol::removal::{Alias, Removal};
 
 const POSITION: &str = "pusher_internal:position";
 const GAP: &str = "pusher:gap";
@@ -164,6 +166,76 @@ async fn a_page_gets_the_last_event_of_a_cache_channel_unless_it_has_it() {
         assert_eq!(page.received().await, ["subscribed", "at 2"]);
     })
     .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_member_gets_no_earlier_event_unless_clients_may_read_the_history() {
+    for allow_history in [false, true] {
+        let mut config = pusher_config();
+        config.channels.namespaces.get_mut("app").expect("a namespace").allow_history =
+            allow_history;
+        run(config, async |harness| {
+            let (_, other_channel) = Page::first(&harness, "private-b").await;
+            harness.core.publish("app:private-a", "1", true);
+            let (_, position) = Page::first(&harness, "private-a").await;
+
+            let ticket = position["epoch"].as_str().expect("a ticket");
+            let (epoch, _) = ticket.split_once('~').expect("an epoch");
+            let altered = ticket.replacen("~1~", "~0~", 1);
+            assert_ne!(altered, ticket);
+            for epoch in
+                [json!(ticket), json!(epoch), json!(altered), other_channel["epoch"].clone()]
+            {
+                let resume = json!({ "last_seen": { "epoch": epoch, "offset": 0 } });
+                let received = Page::open(&harness, "private-a", resume).await.received().await;
+                match allow_history {
+                    true => assert_eq!(received, ["subscribed", "at 0", "next 1", "1"], "{epoch}"),
+                    false => assert_eq!(received, ["subscribed", GAP, "at 1"], "{epoch}"),
+                }
+            }
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_page_resumes_from_the_position_that_it_got_with_a_new_epoch() {
+    run(pusher_config(), async |harness| {
+        let (mut first, _) = Page::first(&harness, "private-a").await;
+        harness.core.bump_epoch("app:private-a");
+        harness.core.publish("app:private-a", "1", true);
+        let (_, position) = next_event(&mut first.client).await;
+
+        let mut page = Page::open(&harness, "private-a", json!({ "last_seen": position })).await;
+        assert_eq!(page.received().await, ["subscribed", "at 0", "next 1", "1"]);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_page_that_was_removed_since_its_subscription_gets_a_gap() {
+    let private = Channel::parse("app:private-a").expect("a channel");
+    for (name, subject, time_ms, is_removed) in [
+        ("presence-a", Alias::user("u-ann"), u64::MAX, true),
+        ("presence-a", Alias::user("u-ann"), 1, false),
+        ("presence-a", Alias::user("u-bo"), u64::MAX, false),
+        ("private-a", Alias::unidentified_in(&private), u64::MAX, true),
+    ] {
+        run(pusher_config(), async |harness| {
+            let (_, position) = Page::first(&harness, name).await;
+            let entry = Removal { subject, channel: None, time_ms }.to_message();
+            let entry = String::from_utf8(entry.data.to_vec()).expect("text");
+            harness.core.publish(subject.log().as_str(), entry.leak(), true);
+            harness.core.publish(&format!("app:{name}"), "1", true);
+
+            let mut page = Page::open(&harness, name, json!({ "last_seen": position })).await;
+            match is_removed {
+                true => assert_eq!(page.received().await, ["subscribed", GAP, "at 1"]),
+                false => assert_eq!(page.received().await, ["subscribed", "at 0", "next 1", "1"]),
+            }
+        })
+        .await;
+    }
 }
 
 /// Opens a page whose subscription has started, but whose member list hasn't arrived.
