@@ -33,6 +33,10 @@ pub struct CallerAddress(pub IpAddr);
 
 /// The routes of the admin page. Serve them on the same listener as the server API.
 pub fn page_router(api: Arc<Api>) -> Router {
+    if !api.serves_admin_page {
+        return Router::new();
+    }
+
     Router::new()
         .route("/admin", get(index))
         .route("/admin/", get(redirect_back))

@@ -25,6 +25,8 @@ use orbweb_protocol::user::UserChange;
 pub(super) struct OwnerClient {
     pub(super) channels: Channels,
     pub(super) pusher_apps: PusherApps,
+    /// Whether `subscribe` also applies to a user's later connections.
+    pub(super) stores_subscriptions: bool,
     pub(super) requester: Arc<Requester>,
     pub(super) wall_clock: WallClock,
 }
@@ -34,6 +36,7 @@ impl OwnerClient {
         Self {
             channels: config.channels.clone(),
             pusher_apps: config.pusher.apps.clone(),
+            stores_subscriptions: config.api.store_subscriptions,
             requester,
             wall_clock,
         }

@@ -15,7 +15,12 @@ use super::{Api, backup, commands, demo, health, openapi, tail, trace};
 
 /// The routes for backends and operators: server API, health checks and metrics.
 pub fn admin_router(api: Arc<Api>) -> Router {
-    Router::new()
+    let mut router = Router::new();
+    if api.serves_metrics {
+        router = router.route("/metrics", get(health::metrics));
+    }
+
+    router
         .route("/api", post(commands::post))
         .route("/api/", post(commands::post))
         .route("/api/openapi.json", get(openapi::get))
@@ -27,7 +32,6 @@ pub fn admin_router(api: Arc<Api>) -> Router {
         .route("/api/{method}", post(call_method))
         .route("/healthz", get(health::healthz))
         .route("/readyz", get(health::readyz))
-        .route("/metrics", get(health::metrics))
         .layer(from_fn_with_state(api.clone(), track_calls))
         .with_state(api)
 }

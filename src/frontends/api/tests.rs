@@ -557,6 +557,20 @@ async fn calls_are_counted_by_method_and_code() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_admin_page_and_the_metrics_can_be_turned_off() {
+    let mut config = config();
+    config.api.admin_page = false;
+    config.api.metrics = false;
+    let (open, closed) = (node(), node_with(&config, Vec::new()));
+
+    for path in ["/admin", "/metrics"] {
+        assert_eq!(open.get(path).await.0, StatusCode::OK, "{path}");
+        assert_eq!(closed.get(path).await.0, StatusCode::NOT_FOUND, "{path}");
+    }
+    assert_eq!(closed.get("/readyz").await.0, StatusCode::OK);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_demo_page_is_served_only_in_development_mode() {
     let dev = node();
     let (status, page) = dev.get("/demo").await;

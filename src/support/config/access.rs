@@ -60,6 +60,13 @@ declare_settings! {
         /// A file with keys for the server API, one per line; `#` starts a comment. Conflicts with plain strings in
         /// `api.keys`, but not with tables.
         pub keys_file: Option<PathBuf> => reloadable;
+        /// Whether `subscribe` stores the subscription in the user's session, so that it also applies to later
+        /// connections. Otherwise it ends with the current connections, as in Centrifugo.
+        pub store_subscriptions: bool = true => reloadable, cluster_wide;
+        /// Whether the listener of the server API also serves the admin page, at /admin.
+        pub admin_page: bool = true => reloadable;
+        /// Whether the listener of the server API also serves /metrics, which needs no key.
+        pub metrics: bool = true => reloadable;
     }
 }
 

@@ -154,7 +154,8 @@ impl OwnerClient {
         };
         // Anonymous clients have no record in which a subscription could outlive its connection, and subscriptions in a
         // record never expire.
-        let current_only = selection != ConnectionSelector::default()
+        let current_only = !self.stores_subscriptions
+            || selection != ConnectionSelector::default()
             || user.is_empty()
             || options.expire_at.is_some();
         if current_only || recover != Recover::No || options != SubscriptionOptions::default() {

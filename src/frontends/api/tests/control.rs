@@ -303,3 +303,16 @@ async fn too_many_anonymous_clients_are_not_listed() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_subscription_that_is_not_stored_goes_only_to_the_current_connections() {
+    let mut config = config();
+    config.api.store_subscriptions = false;
+    let node = node_with(&config, Vec::new());
+
+    node.call("subscribe", json!({"user": "u", "channel": "plain"})).await;
+    let subscription = Subscription::new(Channel::parse("plain").expect("a name"));
+    let subscribe = ConnectionAction::Subscribe(subscription.into());
+    assert_eq!(node.requests.lock().expect("no panic").len(), 1);
+    assert_eq!(last_command(&node), (ConnectionSelector::default(), subscribe));
+}
