@@ -39,6 +39,7 @@ use crate::values::{EnvVars, is_disabled};
 const UNKNOWN_VARIABLE: &str = "left out, because the import doesn't know this variable: if your release of Centrifugo reads it, check whether you need its feature";
 const DUPLICATE_NAMESPACE: &str = "several namespaces have this name, and their options were merged: Centrifugo doesn't start with such a file";
 const INBOX_ALREADY_SUBSCRIBED: &str = "the server subscribes every user to the channel `#USER`, so an application that subscribes to it gets error 105: receive these publications through the client's own `publication` event instead, and set the options of these channels in `[inbox]`";
+const SUBSCRIBE_IS_TEMPORARY: &str = "as in Centrifugo, `subscribe` ends with the connection";
 const INBOX_HAS_NO_NAMESPACE: &str =
     "the personal channel of a user is `#USER`, without a namespace: publish there";
 
@@ -64,6 +65,7 @@ pub(crate) fn import(
     addresses::import(&source, draft);
     tokens::import(&source, unix_seconds(), draft);
     api_key::import(&source, draft);
+    draft.set("api.store_subscriptions", false.into(), SUBSCRIBE_IS_TEMPORARY);
     import_broker(&source, draft);
     import_channels(&source, draft);
     hooks::import(&source, draft);
@@ -175,6 +177,10 @@ fn import_personal_channels(source: &OldConfig, draft: &mut Draft) {
         draft.note_breaking(&setting.name, INBOX_HAS_NO_NAMESPACE);
     }
     channel_options::import("inbox", &key_prefix, options, draft);
+    // Unlike other channels, an inbox has recovery by default.
+    if !draft.assignments.contains_key("inbox.recovery") {
+        draft.set("inbox.recovery", false.into(), "as in Centrifugo's personal channels");
+    }
     if let Some(setting) = part("single_connection") {
         let reason = "an older connection isn't closed when its user connects again; no setting replaces this for a whole cluster, because `per_user.connections_max = 1` refuses the newer one, and only on the same node: let your backend call `disconnect` for the user's other clients";
         draft.note_breaking(&setting.name, reason);

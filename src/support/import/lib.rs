@@ -70,7 +70,11 @@ pub fn import(
             Server::Pusher => pusher::hosted::import,
             Server::Webman => pusher::webman::import,
         };
-        import(&file, environment, &mut draft)
+        import(&file, environment, &mut draft)?;
+
+        let origin = format!("{} keeps no messages for a user's next connection", draft.server);
+        draft.set("session.offline_messages", false.into(), &origin);
+        Ok(())
     });
     imported.map(|()| draft).map_err(|reason| ImportError { path: path.to_owned(), reason })
 }

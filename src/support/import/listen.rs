@@ -5,7 +5,12 @@ use crate::draft::Draft;
 use crate::keys::OldSetting;
 use crate::values::{parse_integer, parse_string};
 
-const ADMIN_ENDPOINTS_EXPOSED: &str = "it also serves /admin and /metrics, and /metrics needs no key: if others can reach the port, set `admin_listen`, which moves them and the server API to a separate port";
+/// Whether the old server had the endpoints that nodes serve beside the server API.
+#[derive(Default)]
+pub(crate) struct AdminEndpoints {
+    pub(crate) admin_page: bool,
+    pub(crate) metrics: bool,
+}
 
 /// Sets `listen`, and returns it.
 pub(crate) fn import(
@@ -25,10 +30,13 @@ pub(crate) fn import(
     address
 }
 
-/// Notes that the admin endpoints become reachable for clients.
-pub(crate) fn note_admin_endpoints(clients: SocketAddr, draft: &mut Draft) {
-    if !clients.ip().is_loopback() {
-        draft.note("the port for clients", ADMIN_ENDPOINTS_EXPOSED, false);
+/// Turns off the endpoints that the old server didn't have. Even a loopback address may be public, through a proxy.
+pub(crate) fn limit_admin_endpoints(old: &AdminEndpoints, draft: &mut Draft) {
+    let origin = format!("as in {}; set `admin_listen` before you turn it on", draft.server);
+    for (key, is_served) in [("api.admin_page", old.admin_page), ("api.metrics", old.metrics)] {
+        if !is_served {
+            draft.set(key, false.into(), &origin);
+        }
     }
 }
 

@@ -111,9 +111,7 @@ impl Files {
     fn import(&self, name: &str, text: impl AsRef<[u8]>) -> Imported {
         let mut imported = self.import_with(&[], name, text);
         let is_boilerplate = |note: &Difference| {
-            note.reason.contains("the key is missing")
-                || note.names == ["the port for clients"]
-                || note.names == ["who may subscribe"]
+            note.reason.contains("the key is missing") || note.names == ["who may subscribe"]
         };
         imported.notes.retain(|note| !is_boilerplate(note));
         imported
@@ -403,6 +401,24 @@ fn dependent_options_are_imported_only_with_their_prerequisites() {
 }
 
 #[test]
+fn anonymous_subscribers_get_nothing_that_only_users_could_request() {
+    for is_allowed in [false, true] {
+        let (config, notes) = import_json(&json!({
+            "allow_subscribe_for_client": true, "allow_subscribe_for_anonymous": true,
+            "history_size": 10, "history_ttl": "1m", "presence": true, "join_leave": true,
+            "allow_history_for_subscriber": true, "allow_history_for_anonymous": is_allowed,
+            "allow_presence_for_subscriber": true, "allow_presence_for_anonymous": is_allowed,
+        }));
+        let options = &config.channels.without_namespace;
+        assert_eq!([options.recovery, options.join_leave], [is_allowed; 2]);
+        for name in ["allow_history_for_subscriber", "join_leave"] {
+            let note = find_note(&notes, name, "anonymous subscribers");
+            assert_eq!(note, (!is_allowed).then_some(true), "{name}");
+        }
+    }
+}
+
+#[test]
 fn personal_channels_become_inboxes() {
     let file = json!({
         "user_subscribe_to_personal": true,
@@ -414,7 +430,8 @@ fn personal_channels_become_inboxes() {
     assert_eq!((inbox.history_size, inbox.history_ttl.as_secs(), inbox.presence), (7, 60, true));
     assert!(notes.iter().any(|note| note.reason.contains("is `#USER`")), "{notes:?}");
     let (config, _) = import_json(&json!({"user_subscribe_to_personal": true}));
-    assert_eq!(config.channels.inbox, Config::default().channels.inbox);
+    let without_recovery = Namespace { recovery: false, ..Config::default().channels.inbox };
+    assert_eq!(config.channels.inbox, without_recovery);
 }
 
 #[test]
@@ -423,7 +440,11 @@ fn a_minimal_file_gives_the_centrifugo_defaults() {
     assert_eq!(config.listen.to_string(), "0.0.0.0:8000");
     assert_eq!((config.secret.is_some(), notes.len()), (false, 0));
     let default = Config { listen: config.listen, ..Config::default() };
-    let default = Config { name: config.name.clone(), token: config.token.clone(), ..default };
+    let mut default = Config { name: config.name.clone(), token: config.token.clone(), ..default };
+    default.api.store_subscriptions = false;
+    default.api.admin_page = false;
+    default.api.metrics = false;
+    default.session.offline_messages = false;
     assert_eq!(without_origins(config), default);
 }
 

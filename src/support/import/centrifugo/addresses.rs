@@ -4,17 +4,13 @@ use std::net::SocketAddr;
 use super::old_config::OldConfig;
 use crate::draft::Draft;
 use crate::keys::OldSetting;
-use crate::listen::{self, parse_ip, parse_port};
-use crate::values::{ValueKind, is_disabled, parse_string};
+use crate::listen::{self, AdminEndpoints, parse_ip, parse_port};
+use crate::values::{ValueKind, is_disabled, parse_bool, parse_string};
 
 /// Centrifugo's default port.
 const PORT_DEFAULT: u16 = 8000;
 /// Longer strings are inline certificates or keys, not paths.
 const PATH_BYTES_MAX: usize = 255;
-/// Settings that enable admin endpoints.
-const ADMIN_ENDPOINTS: [&str; 2] = ["admin.enabled", "prometheus.enabled"];
-/// The usual admin port, and a fallback in case clients use that port.
-const ADMIN_PORTS: [u16; 2] = [9000, 9001];
 const NO_TLS: &str = "`admin_listen`, which serves the server API, metrics and health checks, has no TLS: call it over http://, and keep it on a private network";
 const NO_CLIENT_CA: &str = "Orbweb doesn't request client certificates, so anyone can try to connect: verify them in a proxy";
 
@@ -35,20 +31,12 @@ pub(super) fn import(source: &OldConfig, draft: &mut Draft) {
     };
     let (host, port) = (setting("address"), setting("port"));
     let address = listen::import(host, port, PORT_DEFAULT, draft);
-    let (admin, from) = match admin_address(source, address, draft) {
-        Some((admin, from)) => (admin, from),
-        None => {
-            match ADMIN_ENDPOINTS
-                .iter()
-                .find_map(|key| source.get(key).filter(|it| is_disabled(&it.value)))
-            {
-                Some(disabled) => {
-                    (separate_admin_address(address, disabled, draft), &*disabled.name)
-                }
-                None => return note_exposed_endpoints(source, address, draft),
-            }
-        }
-    };
+    let is_on = |key| source.get(key).is_some_and(|it| parse_bool(&it.value) == Some(true));
+    let endpoints =
+        AdminEndpoints { admin_page: is_on("admin.enabled"), metrics: is_on("prometheus.enabled") };
+    listen::limit_admin_endpoints(&endpoints, draft);
+
+    let Some((admin, from)) = admin_address(source, address, draft) else { return };
     draft.set("admin_listen", admin.to_string().into(), from);
     if let Some(tls) = internal_tls(source) {
         draft.note_breaking(&tls.name, NO_TLS);
@@ -77,29 +65,6 @@ fn admin_address<'a>(
     let is_shared =
         admin.port() == clients.port() && (any_unspecified || admin.ip() == clients.ip());
     (!is_shared).then_some((admin, &first.name))
-}
-
-/// Picks a separate admin address for endpoints that were disabled in Centrifugo. `disabled` is the setting that disabled
-/// them.
-fn separate_admin_address(
-    clients: SocketAddr,
-    disabled: &OldSetting,
-    draft: &mut Draft,
-) -> SocketAddr {
-    let port = ADMIN_PORTS.into_iter().find(|port| *port != clients.port());
-    let admin = SocketAddr::new(clients.ip(), port.unwrap_or_default());
-    draft.note_breaking(&disabled.name, &format!(
-        "/admin and /metrics can't be disabled, so they move to a separate port, {}, with the server API: let your backends call it there, and block clients from it",
-        admin.port()
-    ));
-    admin
-}
-
-/// Notes endpoints that become publicly reachable, although Centrifugo serves them only if they are enabled.
-fn note_exposed_endpoints(source: &OldConfig, clients: SocketAddr, draft: &mut Draft) {
-    if ADMIN_ENDPOINTS.iter().any(|key| source.get(key).is_none()) {
-        listen::note_admin_endpoints(clients, draft);
-    }
 }
 
 /// The setting that enables TLS on Centrifugo's internal listener, if any. That listener inherits the client TLS

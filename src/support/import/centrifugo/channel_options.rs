@@ -172,6 +172,12 @@ impl ChannelGroup<'_> {
             && !self.is_enabled("subscribe_stream_proxy_enabled")
     }
 
+    /// Whether anonymous clients may subscribe, but lack a permission: `history` or `presence`.
+    fn excludes_anonymous(&self, permission: &str) -> bool {
+        self.is_enabled("allow_subscribe_for_anonymous")
+            && !self.is_enabled(&format!("allow_{permission}_for_anonymous"))
+    }
+
     /// Whether an option is true. An invalid value must not grant a permission, so it counts as false.
     fn is_true(&mut self, option: &str) -> bool {
         let Some(value) = self.options.get(option) else { return false };
@@ -260,6 +266,10 @@ impl ChannelGroup<'_> {
             "allow_history_for_subscriber",
         ];
         if let Some(from) = self.first_enabled(&options) {
+            if from.starts_with("allow_history") && self.excludes_anonymous("history") {
+                let reason = "with `recovery`, anonymous subscribers could read the history, too, so it is off: set it if they may, or set `override.force_recovery` in your users' subscription tokens";
+                return self.note(from, reason, true);
+            }
             self.set("recovery", true, from);
             if self
                 .options
@@ -282,6 +292,10 @@ impl ChannelGroup<'_> {
         if self.is_enabled("force_push_join_leave") {
             self.set("join_leave", true, "force_push_join_leave");
         } else if presence && self.first_enabled(&presence_options).is_some() {
+            if self.excludes_anonymous("presence") {
+                let reason = "anonymous subscribers would receive join and leave events, too, so they are off: set `join_leave = true` if they may";
+                return self.note("join_leave", reason, true);
+            }
             self.set("join_leave", true, "join_leave");
             let reason =
                 "all subscribers receive join and leave events, not only those that request them";

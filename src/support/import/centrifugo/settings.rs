@@ -28,10 +28,7 @@ pub(super) const ANY_FORMAT: &str = "payloads aren't validated against a format:
 /// All settings and sections. Other modules read some of those that have no equivalent here.
 pub(super) const EQUIVALENTS: Equivalents = &[
     ("admin.", NotNeeded),
-    (
-        "admin.enabled",
-        Differs("the admin UI is always enabled, at /admin, and asks for a key from `api.keys`"),
-    ),
+    ("admin.enabled", Differs("the admin UI is at /admin, and asks for a key from `api.keys`")),
     ("broker.", NotNeeded),
     ("channel.history_meta_ttl", NotNeeded),
     ("channel.max_length", OnlyUpTo(255, "channel names have at most 255 bytes")),

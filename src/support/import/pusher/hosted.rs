@@ -4,6 +4,7 @@ use super::laravel;
 use crate::draft::Draft;
 use crate::equivalent::Equivalent::{Differs, NotNeeded};
 use crate::equivalent::Equivalents;
+use crate::listen::{self, AdminEndpoints};
 use crate::server::Server;
 use crate::source_file::SourceFile;
 use crate::values::EnvVars;
@@ -32,6 +33,7 @@ pub(crate) fn import(
         app.import_credential(field, &keys, &name, draft);
     }
     add_apps(vec![app], None, draft);
+    listen::limit_admin_endpoints(&AdminEndpoints::default(), draft);
     draft.note_breaking("the app's other settings", NOT_IN_FILE);
     draft.note("PUSHER_HOST", POINT_TO_NODES, false);
     keys.close(EQUIVALENTS, draft);

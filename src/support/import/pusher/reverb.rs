@@ -9,7 +9,7 @@ use crate::draft::Draft;
 use crate::equivalent::Equivalent::{Custom, KnownKeys, NotNeeded, OnlyValue, Same, Unsupported};
 use crate::equivalent::Equivalents;
 use crate::keys::{OldKeys, OldSetting};
-use crate::listen;
+use crate::listen::{self, AdminEndpoints};
 use crate::source_file::SourceFile;
 use crate::values::{EnvVars, ValueKind, duration_from_toml, parse_integer};
 
@@ -52,7 +52,7 @@ pub(crate) fn import(
     let keys = source::read(file, environment, draft)?;
     let (host, port) = (keys.given("servers.reverb.host"), keys.given("servers.reverb.port"));
     let address = listen::import(host, port, PORT_DEFAULT, draft);
-    listen::note_admin_endpoints(address, draft);
+    listen::limit_admin_endpoints(&AdminEndpoints::default(), draft);
     if let Some(scaling) = keys.enabled("servers.reverb.scaling.enabled") {
         draft.replace_broker(&scaling.name);
     }

@@ -10,7 +10,7 @@ use crate::equivalent::Equivalent::{
 };
 use crate::equivalent::Equivalents;
 use crate::keys::OldKeys;
-use crate::listen;
+use crate::listen::{self, AdminEndpoints};
 use crate::source_file::SourceFile;
 use crate::values::{EnvVars, ValueKind};
 
@@ -112,17 +112,17 @@ pub(crate) fn import(
     draft: &mut Draft,
 ) -> Result<(), String> {
     let keys = source::read(file, environment, draft)?;
-    let address = listen::import(keys.given("host"), keys.given("port"), PORT_DEFAULT, draft);
+    listen::import(keys.given("host"), keys.given("port"), PORT_DEFAULT, draft);
     // Metrics are on by default.
-    if !keys.has("metrics.enabled") || is_on(&keys, "metrics.enabled", draft) {
+    let metrics = !keys.has("metrics.enabled") || is_on(&keys, "metrics.enabled", draft);
+    if metrics {
         let (host, port) = (keys.given("metrics.host"), keys.given("metrics.port"));
         let admin = listen::parse_address(host, port, METRICS_PORT_DEFAULT, draft);
         let name = keys.name_of("metrics.enabled");
         draft.set("admin_listen", admin.to_string().into(), &name);
         draft.note(&name, "metrics have other names: update your dashboards", false);
-    } else {
-        listen::note_admin_endpoints(address, draft);
     }
+    listen::limit_admin_endpoints(&AdminEndpoints { admin_page: false, metrics }, draft);
     if is_on(&keys, "ssl.enabled", draft) {
         for (key, old_key) in
             [("client.tls.cert", "ssl.cert_path"), ("client.tls.key", "ssl.key_path")]

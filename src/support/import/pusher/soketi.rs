@@ -12,7 +12,7 @@ use crate::equivalent::Equivalent::{
 };
 use crate::equivalent::Equivalents;
 use crate::keys::{OldKeys, OldSetting};
-use crate::listen;
+use crate::listen::{self, AdminEndpoints};
 use crate::source_file::SourceFile;
 use crate::values::{EnvVars, ValueKind};
 
@@ -76,16 +76,16 @@ pub(crate) fn import(
     draft: &mut Draft,
 ) -> Result<(), String> {
     let keys = source::read(file, environment, draft)?;
-    let address = listen::import(keys.given("host"), keys.given("port"), PORT_DEFAULT, draft);
-    match keys.given("metrics.enabled").filter(|setting| read_flag(setting, draft)) {
-        Some(metrics) => {
-            let (host, port) = (keys.given("metrics.host"), keys.given("metrics.port"));
-            let admin = listen::parse_address(host, port, METRICS_PORT_DEFAULT, draft);
-            draft.set("admin_listen", admin.to_string().into(), &metrics.name);
-            draft.note(&metrics.name, OTHER_METRICS, false);
-        }
-        None => listen::note_admin_endpoints(address, draft),
+    listen::import(keys.given("host"), keys.given("port"), PORT_DEFAULT, draft);
+    let metrics = keys.given("metrics.enabled").filter(|setting| read_flag(setting, draft));
+    if let Some(metrics) = metrics {
+        let (host, port) = (keys.given("metrics.host"), keys.given("metrics.port"));
+        let admin = listen::parse_address(host, port, METRICS_PORT_DEFAULT, draft);
+        draft.set("admin_listen", admin.to_string().into(), &metrics.name);
+        draft.note(&metrics.name, OTHER_METRICS, false);
     }
+    let endpoints = AdminEndpoints { admin_page: false, metrics: metrics.is_some() };
+    listen::limit_admin_endpoints(&endpoints, draft);
     if let Some(adapter) = keys.given("adapter.driver").filter(|it| it.value != "local") {
         draft.replace_broker(&adapter.name);
     }

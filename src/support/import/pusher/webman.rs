@@ -8,7 +8,7 @@ use crate::equivalent::Equivalent::{NotNeeded, Unsupported};
 use crate::equivalent::Equivalents;
 use crate::formats::php::{self, Function};
 use crate::keys::{OldKeys, OldSetting};
-use crate::listen;
+use crate::listen::{self, AdminEndpoints};
 use crate::source_file::SourceFile;
 use crate::values::EnvVars;
 
@@ -82,8 +82,8 @@ fn import_address(setting: Option<&OldSetting>, draft: &mut Draft) {
     let address = url.split_once("://").map_or(&*url, |(_, address)| address).trim_end_matches('/');
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let [host, port] = [host, port].map(|part| OldSetting::new(name, part.into()));
-    let address = listen::import(Some(&host), Some(&port), PORT_DEFAULT, draft);
-    listen::note_admin_endpoints(address, draft);
+    listen::import(Some(&host), Some(&port), PORT_DEFAULT, draft);
+    listen::limit_admin_endpoints(&AdminEndpoints::default(), draft);
 }
 
 fn import_app(keys: &OldKeys, index: usize, draft: &mut Draft) -> App {

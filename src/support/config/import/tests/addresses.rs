@@ -40,24 +40,17 @@ fn the_admin_listener_stays_as_private_as_it_was() {
 }
 
 #[test]
-fn disabled_admin_endpoints_move_to_a_separate_port() {
-    let port = |file: Value| {
-        let imported = Files::new().import_with(&[], "a.json", file.to_string());
-        let config = Config::from_toml(&imported.text).expect(&imported.text);
-        let open = find_note(&imported.notes, "the port for clients", "/metrics needs no key");
-        let separate_port =
-            imported.notes.iter().any(|note| note.reason.contains("a separate port, 900"));
-        (config.admin_listen.map(|it| it.port()), open.is_some(), separate_port)
-    };
+fn the_admin_page_and_the_metrics_are_served_only_if_they_were() {
     for (file, expected) in [
-        (json!({"port": 8000}), (None, true, false)),
-        (json!({"port": 8000, "address": "127.0.0.1"}), (None, false, false)),
-        (json!({"admin": true, "prometheus": true}), (None, false, false)),
-        (json!({"admin": false}), (Some(9000), false, true)),
-        (json!({"admin": true, "prometheus": false, "port": 9000}), (Some(9001), false, true)),
-        (json!({"admin": false, "internal_port": 7000}), (Some(7000), false, false)),
+        (json!({"port": 8000}), (false, false)),
+        (json!({"port": 8000, "address": "127.0.0.1"}), (false, false)),
+        (json!({"admin": true, "prometheus": true}), (true, true)),
+        (json!({"admin": true, "prometheus": false}), (true, false)),
+        (json!({"admin": false, "prometheus": true}), (false, true)),
     ] {
-        assert_eq!(port(file.clone()), expected, "{file}");
+        let (config, _) = import_json(&file);
+        assert_eq!((config.api.admin_page, config.api.metrics), expected, "{file}");
+        assert_eq!(config.admin_listen, None, "backends keep their port");
     }
 }
 

@@ -34,7 +34,7 @@ fn a_start_script_keeps_its_addresses_secret_and_heartbeat() {
         "ping_interval": "55s",
         "ping_message": "{\"type\":\"ping\"}",
         "pings_unanswered_max": 1,
-    }});
+    }, "session": {"offline_messages": false}});
     assert_eq!(settings(&imported, &[]), expected);
     assert_eq!(imported.unneeded, ["$gateway->count", "$gateway->lanIp"]);
 }
@@ -129,7 +129,7 @@ fn webmans_processes_use_its_configuration_and_variables() {
         "secret": "from-env",
         "ping_interval": "25s",
         "ping_message": "{\"type\":\"ping\"}",
-    }});
+    }, "session": {"offline_messages": false}});
     assert_eq!(settings(&imported, &[]), expected);
 }
 

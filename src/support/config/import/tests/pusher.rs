@@ -17,6 +17,8 @@ fn reverbs_defaults_apply() {
     let new = settings(&Files::new().import(".env", REVERB), &["config/reverb.php"]);
     assert_eq!(new["listen"], "0.0.0.0:8080");
     assert_eq!(new["client"], json!({"channels_max": 1000, "ping_interval": "60s"}));
+    assert_eq!(new["api"], json!({"admin_page": false, "metrics": false}));
+    assert_eq!(new["session"], json!({"offline_messages": false}));
     let app = &new["pusher"]["apps"][0];
     assert_eq!((&app["client_events"], &app["activity_timeout"]), (&json!(true), &json!("30s")));
     let cache_only =
@@ -94,6 +96,7 @@ fn soketis_file_is_translated_or_named() {
     for (pointer, expected) in [
         ("/listen", json!("127.0.0.1:6002")),
         ("/admin_listen", json!("0.0.0.0:9601")),
+        ("/api", json!({"admin_page": false})),
         ("/message_max", json!(200 << 10)),
         ("/client/tls", json!({"cert": "/c", "key": "/k"})),
         ("/namespaces/1/history_ttl", json!("1h")),
