@@ -80,7 +80,7 @@ impl fmt::Display for Date {
 #[cfg(test)]
 mod tests {
     use rustls::CertificateError;
-    use rustls::pki_types::{ServerName, UnixTime};
+    use rustls::pki_types::UnixTime;
 
     use super::*;
 

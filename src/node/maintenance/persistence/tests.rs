@@ -110,12 +110,9 @@ async fn a_standalone_node_ignores_the_members_in_its_data_directory() {
     let members = Members { stable: present.clone(), last_known: present, ..Members::default() };
     assert!(
         persistence
-            .write(
-                loaded.log,
-                || vec![Record::ClusterTime { ms: 1 }],
-                WriteTime::default(),
-                members
-            )
+            .write(loaded.log, move |log| {
+                log.write(vec![Record::ClusterTime { ms: 1 }], WriteTime::default(), &members)
+            })
             .await
             .is_some()
     );
