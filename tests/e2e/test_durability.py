@@ -41,6 +41,10 @@ async def prepare(client: RedisClient) -> None:
     commands = [["SADD", "friends:1", "ann", "bob"], ["SADD", "friends:2", "bob", "eve"], ["INCR", "visits"]]
     assert await client.pipeline(commands) == [2, 2, 1]
 
+    # The cluster stores a script at its first use.
+    for name, script, *_ in (command for command, _ in CHANGE_NOTHING if command[0].startswith("EVAL")):
+        assert isinstance(await client("SCRIPT", "LOAD", script), bytes), name
+
 
 async def written_bytes(nodes: Cluster) -> float:
     return sum([await node.counter("orbweb_data_written_bytes_total") for node in nodes])
