@@ -236,8 +236,13 @@ async fn a_node_unlinked_from_most_peers_drops_out_is_relayed_and_returns_later(
     mesh.wait_for('b', |s| s.relays == BTreeMap::from([(e, vec![a])])).await;
     let snapshot = mesh.snapshot('b');
     assert!(snapshot.member(e).is_some() && !snapshot.view.contains(e));
+
     mesh.heal();
-    let elapsed = mesh.wait_for_view("abcde").await;
+    let healed_at = Instant::now();
+    mesh.wait_for_view("abcde").await;
+    mesh.wait_for('b', |s| s.view.standby() == [e]).await;
+    mesh.wait_for('b', |s| s.view.contains(e) && s.view.standby().is_empty()).await;
+    let elapsed = healed_at.elapsed();
     assert!(elapsed >= Duration::from_millis(view_tracker::REENTRY_DELAY_MS), "took {elapsed:?}");
 }
 
