@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import pathlib
 import subprocess
+import time
 from collections.abc import Iterator
 
 from harness import Cluster, Raw, cluster, token
@@ -88,19 +89,20 @@ async def test_only_writers_wait_for_a_disk(tmp_path: pathlib.Path) -> None:
 
 
 async def test_no_read_is_written_to_a_disk() -> None:
-    rounds, large = 100, b"x" * 50_000
+    large = b"x" * 50_000
     async with redis_cluster(3) as c:
+        # The owner runs a command in another way than the other nodes.
         for node in c:
             with contextlib.closing(await RedisClient.connect(node.redis_port)) as client:
-                assert await client("FLUSHDB") == "OK"
+                await client("DEL", "friends:1", "friends:2", "visits", "views")
                 assert await client("SET", "page", large) == "OK"
                 await prepare(client)
 
-                before = await written_bytes(c)
-                for command, reply in CHANGE_NOTHING * rounds:
+                before, started = await written_bytes(c), time.monotonic()
+                for command, reply in CHANGE_NOTHING * 30:
                     assert await client(*command) == reply, command
-                # The nodes also write their clocks. The smallest change has 100 bytes on each of two disks.
-                assert await written_bytes(c) - before < 100 * rounds
+                # Each node writes its clock once a second. The smallest change has 100 bytes on each of two disks.
+                assert await written_bytes(c) - before < 1_000 + 50 * len(c) * (time.monotonic() - started)
 
                 before = await written_bytes(c)
                 read, count = ["GET", "page"], ["INCR", "views"]

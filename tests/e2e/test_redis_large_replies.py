@@ -25,7 +25,7 @@ async def push(client: RedisClient, elements: list[bytes], command: str = "RPUSH
         assert await client(command, "events", element) in (1, count)
 
 
-async def transaction(client: RedisClient, *commands: list[Any]) -> Any:
+async def transaction(client: RedisClient, *commands: list[Any]) -> list[Any] | RedisError:
     return (await client.pipeline([["MULTI"], *commands, ["EXEC"]]))[-1]
 
 
