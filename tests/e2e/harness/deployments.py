@@ -141,7 +141,7 @@ def pod_command(it: Deployment, node: Machine, name: str, pod: dict[str, Any]) -
     """Prepares the files of a pod, and returns the command of its container."""
     objects, (container,), security = chart_objects(it), pod["containers"], pod["securityContext"]
     for mount in container["volumeMounts"]:
-        volume = next((volume for volume in pod["volumes"] if volume["name"] == mount["name"]), {})
+        volume: dict[str, Any] = next((it for it in pod["volumes"] if it["name"] == mount["name"]), {})
         if "configMap" in volume:
             for file, text in only(objects, "ConfigMap")["data"].items():
                 node.write(f"{mount['mountPath']}/{file}", text)

@@ -53,7 +53,7 @@
  * @property {{ channels: Record<string, object> }} state
  */
 
-/** @typedef {{ rule: string, severity: "info" | "advice" | "warning" | "critical", node?: string, title?: string, text: string, description: string, remedy: string }} Finding */
+/** @typedef {{ rule: string, severity: "info" | "advice" | "warning" | "critical", node?: string, title: string, text: string, description: string, remedy: string }} Finding */
 /** @typedef {{ time_ms: number, clients: number, messages_per_s: number, memory_bytes: number, latency_us?: number }} Sample */
 /** @typedef {{ nodes: { node: string, samples: Sample[] }[], missing?: string[] }} Timeline */
 /** @typedef {{ nodes: NodeReport[], warnings: Finding[], findings: Finding[], events?: ClusterEvent[], mark: string }} Overview */
