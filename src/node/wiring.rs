@@ -248,7 +248,7 @@ fn open_data_dir(
     let opened = Persistence::open(&shared.config, storage, handles).map_err(with_remedy)?;
 
     if opened.as_ref().is_some_and(|(_, loaded_data)| loaded_data.has_lost_records) {
-        // Release 0.6 has the subject `false` for a torn write, which loses nothing.
+        // Nodes of 0.7 report this fault only with this subject.
         shared.faults.update_for(
             Fault::DataDamaged,
             "true",

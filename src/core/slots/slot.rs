@@ -3,6 +3,7 @@
 //! `slot/application.rs` connect it to the replication protocol.
 //!
 //! Each other file has a part of the state, or the methods of `OwnedSlot` or `FollowedSlot` for one topic.
+mod acknowledgement;
 pub(crate) mod application;
 mod changes;
 mod channel_members;

@@ -1,10 +1,10 @@
 //! Dispatches the events of the replication protocol. It decides nothing.
+use super::acknowledgement::release_results;
 use super::followed::FollowedSlot;
 use super::node_state::{Shared, SlotContext, SlotState, unpark};
 use super::owned::OwnedSlot;
 use super::parked::OwnerRequest;
 use super::replica::AnySlot;
-use super::results::release_results;
 use super::step_down::redirect_waiters;
 use super::values::OwnedValues;
 use orbweb_protocol::ids::Slot;

@@ -1,4 +1,5 @@
 //! What the owner does when a change is committed: it responds to the operation, and delivers the publication.
+use super::acknowledgement::send_when_synced;
 use super::node_state::{SlotContext, UncommittedChange};
 use super::owned::OwnedSlot;
 use super::replica::commit_change;
@@ -109,7 +110,7 @@ impl OwnedSlot<'_> {
                 }
                 // Their commit has waited for the disks.
                 Change::Values { .. } => result.send(cx.out),
-                _ => result.send_when_synced(cx),
+                _ => send_when_synced(result, cx),
             }
         }
     }

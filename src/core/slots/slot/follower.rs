@@ -3,6 +3,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use super::acknowledgement::send_when_synced;
 use super::followed::FollowedSlot;
 use super::node_state::SlotContext;
 use super::replica::commit_change;
@@ -71,7 +72,7 @@ impl FollowedSlot<'_> {
         }
 
         for result in results {
-            result.send_when_synced(cx);
+            send_when_synced(result, cx);
         }
         self.changes.retain(|index| index <= committed);
         true

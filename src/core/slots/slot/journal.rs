@@ -115,7 +115,7 @@ impl Journal {
         disk: &mut Disk,
     ) {
         if matches!(**change, Change::Gaps { .. }) {
-            // Release 0.6 couldn't read this change after a rollback.
+            // Disks have gaps only in snapshots.
             self.mark_for_rewrite(slot);
         }
         if self.enabled && !change.is_reply_only() {

@@ -430,7 +430,9 @@ fn personal_channels_become_inboxes() {
     assert_eq!((inbox.history_size, inbox.history_ttl.as_secs(), inbox.presence), (7, 60, true));
     assert!(notes.iter().any(|note| note.reason.contains("is `#USER`")), "{notes:?}");
     let (config, _) = import_json(&json!({"user_subscribe_to_personal": true}));
-    let without_recovery = Namespace { recovery: false, ..Config::default().channels.inbox };
+    let history_ttl = Duration::from_secs(120);
+    let without_recovery =
+        Namespace { recovery: false, history_ttl, ..Config::default().channels.inbox };
     assert_eq!(config.channels.inbox, without_recovery);
 }
 
@@ -445,6 +447,7 @@ fn a_minimal_file_gives_the_centrifugo_defaults() {
     default.api.admin_page = false;
     default.api.metrics = false;
     default.session.offline_messages = false;
+    default.channels.inbox.history_ttl = Duration::from_secs(120);
     assert_eq!(without_origins(config), default);
 }
 

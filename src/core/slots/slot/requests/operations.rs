@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::data::slot_data::NewPublication;
 use crate::mutant::{Rule, is_disabled};
+use crate::slot::acknowledgement::send_when_synced;
 use crate::slot::headroom::NewData;
 use crate::slot::node_state::SlotContext;
 use crate::slot::outcomes::{OperationStatus, SequencedOperation};
@@ -61,7 +62,7 @@ impl OwnedSlot<'_> {
         let is_done = matches!(outcome, Outcome::Published { .. } | Outcome::Changed { .. });
         let result = OperationResult { slot: self.id, operation: id, outcome };
         if is_done {
-            result.send_when_synced(cx);
+            send_when_synced(result, cx);
         } else {
             result.send(cx.out);
         }
