@@ -160,7 +160,7 @@ async def dial_failures(operator: Operator) -> None:
 
 
 async def copies_mismatch_and_settings_mismatch(operator: Operator) -> None:
-    async with nodes("", "", "copies=3 session.ttl=1h") as c:
+    async with nodes("", "", "copies=3 session.ttl=2h") as c:
         await operator.sees(c[0], "set the same value on all nodes", "warning: `session` differs between nodes")
         c[2].args = list(c[0].args)
         await restart(c[2])

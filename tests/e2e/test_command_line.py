@@ -150,13 +150,13 @@ async def test_status_shows_the_protocol_version_of_links():
         async def all_linked():
             whole, table = await statuses(c[0])
             versions = [node["link_versions"] for node in whole["nodes"]]
-            assert versions == [{"8": 2}] * 3, versions
+            assert versions == [{"9": 2}] * 3, versions
             head, *rows = table.splitlines()[1:5]
             at = head.index("PROTOCOL")
-            assert [row[at:].split()[0] for row in rows] == ["8"] * 3, table
+            assert [row[at:].split()[0] for row in rows] == ["9"] * 3, table
             return True
 
-        await eventually(all_linked, what="every node has links of version 8 with both others")
+        await eventually(all_linked, what="every node has links of version 9 with both others")
 
 
 async def statuses(node):

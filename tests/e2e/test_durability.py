@@ -2,12 +2,13 @@
 
 import asyncio
 import contextlib
+import functools
 import pathlib
 import subprocess
 import time
 from collections.abc import Iterator
 
-from harness import Cluster, Raw, cluster, token
+from harness import Cluster, Raw, cluster, eventually, token
 from harness.redis import RedisClient, open_redis, redis_cluster, start_all
 
 # Makes each fsync of a log last until a file is gone.
@@ -49,6 +50,15 @@ async def prepare(client: RedisClient) -> None:
 
 async def written_bytes(nodes: Cluster) -> float:
     return sum([await node.counter("orbweb_data_written_bytes_total") for node in nodes])
+
+
+async def polls_without_writing(nodes: Cluster, client: RedisClient) -> bool:
+    before, started = await written_bytes(nodes), time.monotonic()
+    for command, reply in CHANGE_NOTHING * 30:
+        assert await client(*command) == reply, command
+
+    # Each node writes its clock once a second. The smallest change has 100 bytes on each of two disks.
+    return await written_bytes(nodes) - before < 1_000 + 50 * len(nodes) * (time.monotonic() - started)
 
 
 @contextlib.contextmanager
@@ -98,11 +108,8 @@ async def test_no_read_is_written_to_a_disk() -> None:
                 assert await client("SET", "page", large) == "OK"
                 await prepare(client)
 
-                before, started = await written_bytes(c), time.monotonic()
-                for command, reply in CHANGE_NOTHING * 30:
-                    assert await client(*command) == reply, command
-                # Each node writes its clock once a second. The smallest change has 100 bytes on each of two disks.
-                assert await written_bytes(c) - before < 1_000 + 50 * len(c) * (time.monotonic() - started)
+                # A new cluster is still writing the replica sets of its slots.
+                await eventually(functools.partial(polls_without_writing, c, client), what="idle disks")
 
                 before = await written_bytes(c)
                 read, count = ["GET", "page"], ["INCR", "views"]

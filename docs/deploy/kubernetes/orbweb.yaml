@@ -107,7 +107,7 @@ spec:
         app.kubernetes.io/version: 0.8.0
       annotations:
         # The chart makes another text of other values, so that a change of the configuration restarts the nodes.
-        checksum/values: fee8691c4c9a441a20118d6665891d105020ac05f5233710594924edaf714d2f
+        checksum/values: 5a87500e80014b1da7f58edf86c99ab3ee4bd9ee219d4b698c1afaf8da222ee2
     spec:
       # Longer than `drain_timeout` (30 s), in which a node hands over what it owns. No preStop hook is needed:
       # for `drain_notice` (3 s), a node that was told to stop goes on taking clients, until all know of it.

@@ -17,7 +17,8 @@ fn a_default_that_the_application_may_override_is_not_imported() {
             "<?php {before}\n$g = new Gateway('text://' . {address});\n$g->secretKey = {secret};"
         );
         let draft = import_files(&[("start.php", &script)]);
-        assert_eq!(draft.assignments, BTreeMap::new(), "{script}");
+        let assigned = Vec::from_iter(draft.assignments.keys().map(ToString::to_string));
+        assert_eq!(assigned, ["session.offline_messages"], "{script}");
         assert_eq!(draft.notes.iter().filter(|note| note.breaking).count(), 2, "{script}");
     }
 }
