@@ -166,3 +166,23 @@ async def test_a_node_does_not_restart_in_place_into_a_directory_that_it_cannot_
         node.data_dir.unlink()
         await restart_in_place(node)
         assert (node.data_dir / "lock").exists()
+
+
+@pytest.mark.parametrize("typo", ["cluster=another", "slots=32", "secret"])
+async def test_a_node_that_was_refused_joins_once_its_settings_are_corrected(typo: str, tmp_path: pathlib.Path) -> None:
+    async with cluster(1) as c:
+        node = c.node()
+        secret, args = node.secret, list(node.args)
+        if typo == "secret":
+            node.secret = tmp_path / "secret"
+            node.secret.write_text("ab" * 32)
+        else:
+            node.args += ["--set", typo]
+        node.launch()
+        await node.wait_for_log("link.refused")
+        node.terminate()
+        await node.exit_code()
+
+        node.secret, node.args = secret, args
+        await node.start()
+        await c.settled()

@@ -114,9 +114,10 @@ async def test_nodes_serve_without_one_whose_disk_fails() -> None:
 
 
 async def test_a_node_whose_last_write_fails_reports_it_on_exit() -> None:
-    async with with_disks(1, "--set", "data_sync=100ms") as c:
+    async with with_disks(1) as c:
         c[0].terminate()
         assert await c[0].exit_code() == 0
+        c[0].args += ["--set", "data_sync=100ms"]
         c[0].prefix = SMALL_FILES
         await start_all(c)
         await publish(c, CHANNELS, size=4_000)
@@ -239,6 +240,7 @@ async def test_a_node_finds_its_data_under_a_new_name() -> None:
             assert (await server.publish(PublishRequest(channel="chat:a", data=2))).offset == 2
 
 
+@pytest.mark.has_timing
 async def test_with_an_interval_a_crash_costs_at_most_that() -> None:
     [result] = await rounds(1, loaded_s=1.5, sync="100ms", write_lag_s_max=math.inf)
     assert result.lost == 0

@@ -90,7 +90,7 @@ async def test_a_mixed_cluster_survives_the_loss_of_a_zone(released, survivor):
 
 @pytest.mark.upgrade
 async def test_sessions_and_member_lists_work_through_an_upgrade_and_a_rollback(released):
-    settings = ["--set", "session.offline_messages=true", "--set", "session.push_attributes=true"]
+    settings = setting("session.offline_messages=true", "session.push_attributes=true", 'client.readable_attributes=["*"]')
     users = [f"user{number}" for number in range(8)]
     async with cluster(3, peers=True, binary=released, args=settings) as c, TcpRelay(*c) as relay:
         for step, (upgrades, node) in enumerate(itertools.product((True, False), c)):

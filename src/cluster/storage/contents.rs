@@ -22,16 +22,21 @@ pub fn load(files: &impl LogFiles, dir: &Path) -> Result<DataDirContents, DataDi
     }
 }
 
-/// Fails if the files belong to a different cluster.
-pub fn check_cluster(
-    contents: DataDirContents,
+/// Like [`load`], but also fails if the files belong to a different cluster. Blank files belong to none: a node that was
+/// refused for its settings starts once they are corrected.
+pub fn load_for_cluster(
+    files: &mut impl LogFiles,
     dir: &Path,
     cluster: &str,
     slots: u16,
 ) -> Result<DataDirContents, DataDirError> {
+    let contents = load(files, dir)?;
     let foreign = contents.headers.iter().find(|it| it.cluster != cluster || it.slots != slots);
     match foreign {
         None => Ok(contents),
+        Some(_) if contents.is_blank() => contents
+            .discard(files)
+            .map_err(|cause| DataDirError::Io { path: dir.to_owned(), cause }),
         Some(header) => Err(DataDirError::OtherCluster {
             path: dir.to_owned(),
             cluster: header.cluster.clone(),

@@ -30,7 +30,7 @@ impl Storage for DryRunStorage {
         }
     }
 
-    fn check_and_mark(
+    fn check_secret(
         &self,
         dir: &Path,
         fingerprints: &SecretFingerprints,

@@ -20,15 +20,16 @@ pub type DiskFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub trait Storage: fmt::Debug + Send + Sync {
     /// Opens the files in a directory for one node.
     fn open(&self, dir: &Path) -> Result<BoxedLogFiles, DataDirError>;
-    /// Fails if the data in a directory belongs to a cluster with another secret. Otherwise stores the fingerprints
-    /// there.
-    fn check_and_mark(
+    /// Fails if the data in a directory belongs to a cluster with another secret.
+    fn check_secret(
         &self,
         _dir: &Path,
         _fingerprints: &SecretFingerprints,
     ) -> Result<(), DataDirError> {
         Ok(())
     }
+    /// Stores the fingerprints in a directory.
+    fn mark(&self, _dir: &Path, _fingerprints: &SecretFingerprints) {}
     /// Runs a job on a thread that may block.
     fn run(&self, job: DiskJob) -> DiskFuture;
 }
@@ -42,17 +43,19 @@ impl Storage for FsStorage {
         Ok(Box::new(DataDir::open(dir)?))
     }
 
-    fn check_and_mark(
+    fn check_secret(
         &self,
         dir: &Path,
         fingerprints: &SecretFingerprints,
     ) -> Result<(), DataDirError> {
-        fingerprints.check(dir)?;
+        fingerprints.check(dir)
+    }
+
+    fn mark(&self, dir: &Path, fingerprints: &SecretFingerprints) {
         if let Err(error) = fingerprints.write(dir) {
             // The disk has failed, and is used read-only.
             tracing::debug!(%error, "data.not_marked");
         }
-        Ok(())
     }
 
     fn run(&self, job: DiskJob) -> DiskFuture {

@@ -62,9 +62,8 @@ fn snapshot_record(slot: u16, number: u64) -> Record {
 }
 
 fn open(path: &Path) -> (DiskLog<DataDir>, RecoveredState) {
-    let dir = DataDir::open(path).expect("an unlocked directory");
-    let contents = contents::load(&dir, path)
-        .and_then(|contents| contents::check_cluster(contents, path, "shop", 64));
+    let mut dir = DataDir::open(path).expect("an unlocked directory");
+    let contents = contents::load_for_cluster(&mut dir, path, "shop", 64);
     let contents = contents.expect("it belongs to this cluster");
     let log = DiskLog::new(dir, header("shop"), &contents).expect("it can be listed");
     (log, contents.on_disk)
@@ -198,8 +197,12 @@ fn a_locked_foreign_or_corrupt_directory_reports_the_cause() {
     log.write(vec![snapshot_record(1, 5)], at(60_000), &members(&["n1"], &[]))
         .expect("enough free space");
     let read = |cluster| {
-        let contents = contents::load(&DataDir::read_only(temp_dir.path()), temp_dir.path())?;
-        contents::check_cluster(contents, temp_dir.path(), cluster, 64)
+        contents::load_for_cluster(
+            &mut DataDir::read_only(temp_dir.path()),
+            temp_dir.path(),
+            cluster,
+            64,
+        )
     };
     let foreign = read("other").expect_err("it belongs to another cluster").to_string();
     assert!(foreign.contains(r#"belongs to the cluster "shop" with 64 slots"#), "{foreign}");
@@ -217,7 +220,10 @@ fn a_directory_opens_with_the_secrets_that_its_cluster_accepted() {
     let fingerprints = |secrets: &[&str]| {
         SecretFingerprints::new(secrets.iter().map(|secret| (*secret).to_owned()))
     };
-    let opens = |secrets: &[&str]| FsStorage.check_and_mark(path, &fingerprints(secrets)).is_ok();
+    let opens = |secrets: &[&str]| {
+        let checked = FsStorage.check_secret(path, &fingerprints(secrets));
+        checked.map(|()| FsStorage.mark(path, &fingerprints(secrets))).is_ok()
+    };
     fs::write(segment_path(path, 1), "data").expect("enough free space");
     assert!(opens(&["old"]), "an earlier version wrote it, or another node made it just now");
     assert!(!opens(&["other"]) && !opens(&["new"]));

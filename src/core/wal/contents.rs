@@ -42,6 +42,25 @@ impl DataDirContents {
         }
     }
 
+    /// Whether the files say nothing about any cluster, as those of a node that was never admitted to one.
+    pub fn is_blank(&self) -> bool {
+        let members = &self.on_disk.members;
+        let has_cluster = members.identity.cluster.is_some() || !members.name_hashes().is_empty();
+        let is_damaged = self.has_lost_records || !self.corrupt.is_empty();
+        !has_cluster && !is_damaged && !self.on_disk.has_state()
+    }
+
+    /// Deletes all segments, and returns what is left.
+    pub fn discard(self, files: &mut impl LogFiles) -> io::Result<Self> {
+        // The manifest comes first, because it would report the segments as lost.
+        let mut readable = Manifest { sequence: self.readable.sequence, ..Manifest::default() };
+        readable.write(files)?;
+        for number in files.list()? {
+            files.delete(number)?;
+        }
+        Ok(Self { readable, ..Self::default() })
+    }
+
     fn read_into(on_disk: RecoveredState, files: &impl LogFiles) -> io::Result<Self> {
         let manifest = Manifest::read(files)?;
         let Manifest { sequence, lengths: synced } = manifest.clone().unwrap_or_default();

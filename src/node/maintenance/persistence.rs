@@ -146,19 +146,17 @@ impl Persistence {
         }: PersistenceHandles,
     ) -> Result<Option<(Self, LoadedData)>, DataDirError> {
         let Some(path) = &config.data_dir else { return Ok(None) };
-        let files = storage.open(path)?;
-        let mut contents = contents::check_cluster(
-            contents::load(&files, path)?,
-            path,
-            &config.cluster,
-            config.slots,
-        )?;
+        let mut files = storage.open(path)?;
+        let mut contents =
+            contents::load_for_cluster(&mut files, path, &config.cluster, config.slots)?;
+
         let secrets = [&config.secret, &config.previous_secret].into_iter().flatten();
         let secrets = secrets.filter_map(|secret| Secret::parse(secret.expose()).ok());
-        storage.check_and_mark(
-            path,
-            &SecretFingerprints::new(secrets.map(|secret| secret.expose())),
-        )?;
+        let fingerprints = SecretFingerprints::new(secrets.map(|secret| secret.expose()));
+        if !contents.is_blank() {
+            storage.check_secret(path, &fingerprints)?;
+        }
+        storage.mark(path, &fingerprints);
 
         let DataDirContents { on_disk, headers, corrupt: damaged, has_lost_records, .. } =
             &mut contents;
