@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import functools
+import itertools
 import pathlib
 import subprocess
 import time
@@ -130,3 +131,29 @@ async def test_a_single_node_loses_no_acknowledged_increment_when_it_is_killed()
             await start_all(c)
             with contextlib.closing(await RedisClient.connect(c[0].redis_port)) as client:
                 assert await client("GET", "visits") == str(counts[-1]).encode()
+
+
+async def test_a_node_leaves_although_some_publications_always_wait_for_a_disk() -> None:
+    async def publish(page: Raw, channel: str) -> None:
+        with contextlib.suppress(OSError):
+            for number in itertools.count(10):
+                await page.send({"id": number, "publish": {"channel": f"{channel}-{number % 16}", "data": 0}})
+                await asyncio.sleep(0.002)
+
+    args = ["--set", "drain_timeout=20s", "--set", "namespaces.long.allow_publish_for_client=true"]
+    async with cluster(3, args=args) as c, contextlib.AsyncExitStack() as pages:
+        publishers = []
+        for number in range(16):
+            page = await pages.enter_async_context(await Raw.dial(c[0].ws))
+            await page.connect(token=token(f"user{number}"))
+            publishers.append(asyncio.create_task(publish(page, f"long:{number}")))
+
+        async def is_published() -> bool:
+            return (await c[1].call("history", channel="long:15-0", limit=0)).get("offset", 0) > 1
+
+        await eventually(is_published)
+        c[0].terminate()
+        assert await c[0].exit_code() == 0
+        for publisher in publishers:
+            publisher.cancel()
+        assert "drain.timed_out" not in c[0].log

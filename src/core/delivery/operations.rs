@@ -407,9 +407,10 @@ impl Operations {
         self.len
     }
 
-    /// Whether no operation is pending.
-    pub fn is_empty(&self) -> bool {
-        self.len == 0
+    /// Whether no operation is pending that had started at this time.
+    pub fn has_finished(&self, started_by: Millis) -> bool {
+        let queues = self.pending_slots.iter().filter_map(|slot| self.queues.get(slot));
+        queues.flat_map(|queue| &queue.pending).all(|it| it.started_at > started_by)
     }
 }
 

@@ -34,6 +34,7 @@ use orbweb_protocol::peer::{
     ControlCommand, ControlResult, Lane, MissedChannels, NumberedPublication, PeerFrame, Query,
     RangeTerm,
 };
+use orbweb_protocol::time::Millis;
 use orbweb_protocol::time::{OWNER_TIMEOUT_MS, REQUEST_TIMEOUT_MS_MAX};
 use queries::{Purpose, Queries};
 pub use queries::{QUERIES_MAX, QUERY_BYTES_MAX, QUERY_TIMEOUT_MS};
@@ -68,10 +69,10 @@ impl Router {
         self.queries.set_memory_limit(bytes);
     }
 
-    /// Whether no request is pending.
-    pub fn is_idle(&self) -> bool {
-        self.operations.is_empty()
-            && self.queries.is_idle()
+    /// Whether no request is pending, except for operations and queries that started after this time.
+    pub fn has_finished(&self, started_by: Millis) -> bool {
+        self.operations.has_finished(started_by)
+            && self.queries.has_finished(started_by)
             && self.apply_waits.is_idle()
             && self.control.is_idle()
             && self.searches.is_empty()

@@ -36,6 +36,8 @@ pub struct StateMachine {
     router: Router,
     fanout: Fanout,
     leaving: bool,
+    /// Since when other nodes have had all slots and data of this leaving node.
+    handed_over_at: Option<Millis>,
     /// Whether [`Action::Drained`] was emitted.
     drained: bool,
     /// Counts publications while channel statistics are being collected.
@@ -69,6 +71,7 @@ impl StateMachine {
             router: Router::default(),
             fanout: Fanout::new(me, slots),
             leaving: false,
+            handed_over_at: None,
             drained: false,
             publication_counter: None,
             out: None,
@@ -326,7 +329,8 @@ impl StateMachine {
         }
     }
 
-    /// A leaving node is drained when it owns no slots and has no pending client requests.
+    /// A leaving node is drained when it has handed over its slots, and has answered the requests that it had then. Its
+    /// clients are still connected, and under load some of their later requests always wait for a disk.
     fn check_drained(&mut self, now: Millis, actions: &mut Vec<Action>) {
         if !self.leaving || self.drained {
             return;
@@ -340,10 +344,12 @@ impl StateMachine {
             members_may_return || members.any(|member| member.id.incarnation != self.me);
         let roles = self.ownership.roles();
         let handed_over = roles.owned + roles.claiming == 0 && self.ownership.is_handoff_complete();
-        let is_idle = self.router.is_idle()
+        self.handed_over_at = handed_over.then(|| self.handed_over_at.unwrap_or(now));
+
+        let has_finished = self.handed_over_at.is_some_and(|at| self.router.has_finished(at))
             && self.fanout.is_idle()
             && !self.ownership.has_unsynced_results();
-        if !has_peers || handed_over && is_idle {
+        if !has_peers || has_finished {
             self.drained = true;
             actions.push(Action::Drained);
         }

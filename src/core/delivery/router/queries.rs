@@ -458,9 +458,10 @@ impl Queries {
         self.pending.len() + self.coalesced
     }
 
-    /// Whether no query is pending, except those of clients that block until a collection has members.
-    pub(super) fn is_idle(&self) -> bool {
-        self.pending.values().all(|it| {
+    /// Whether no query is pending that had started at this time, except those of clients that block until a collection
+    /// has members.
+    pub(super) fn has_finished(&self, started_by: Millis) -> bool {
+        self.pending.values().filter(|it| it.started_at <= started_by).all(|it| {
             matches!(
                 it.query,
                 Query::Values(ValueQuery::AwaitMembers(..) | ValueQuery::AwaitEntries(..))

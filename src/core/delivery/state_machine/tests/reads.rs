@@ -92,7 +92,10 @@ fn identical_reads_share_a_response_that_is_not_older_than_they_are() {
     requester.respond(second, stats(2));
     let others = (2..=1_000).map(|number| (number, counts(2)));
     assert_eq!(requester.replies.split_off(1), others.collect::<Vec<_>>());
-    assert!(requester.take_query_numbers().is_empty() && requester.machine.router.is_idle());
+    assert!(
+        requester.take_query_numbers().is_empty()
+            && requester.machine.router.has_finished(Millis(u64::MAX))
+    );
 }
 
 #[test]
