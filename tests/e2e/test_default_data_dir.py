@@ -5,6 +5,7 @@ import contextlib
 import os
 import pathlib
 import re
+import secrets
 import signal
 import subprocess
 from collections.abc import Iterator, Sequence
@@ -175,7 +176,7 @@ async def test_a_node_that_was_refused_joins_once_its_settings_are_corrected(typ
         secret, args = node.secret, list(node.args)
         if typo == "secret":
             node.secret = tmp_path / "secret"
-            node.secret.write_text("ab" * 32)
+            node.secret.write_text(secrets.token_hex(32))
         else:
             node.args += ["--set", typo]
         node.launch()

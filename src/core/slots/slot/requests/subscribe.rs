@@ -68,12 +68,7 @@ impl OwnedSlot<'_> {
         {
             return ErrorCode::Internal.into();
         }
-        let has_gap = matches!(resume, Resume::Unrecoverable | Resume::UnknownEpoch);
-        if has_gap && let Some(seen) = self.last_inherited_seen(channel, recover.position()) {
-            // The client would start before this publication, and get it again at its commit.
-            return QueryResult::AfterCommit(seen);
-        }
-        if has_gap
+        if matches!(resume, Resume::Unrecoverable | Resume::UnknownEpoch)
             && self.must_record_lost(channel, recover.position(), subscriber, cx.now)
             && let Some(marker) = self.record_lost(channel, cx)
         {
@@ -103,14 +98,6 @@ impl OwnedSlot<'_> {
         self.respond_with_position(channel, options, cx, |position| {
             Response::Subscribed(Subscribed { position: Some(position), ..subscribed })
         })
-    }
-
-    /// The last uncommitted publication of an earlier owner that a client at this position may have seen.
-    fn last_inherited_seen(&self, channel: &Channel, client: Option<Position>) -> Option<Position> {
-        let client = client?;
-        let latest = self.stream(channel)?.uncommitted().rev().map(|it| it.publication.position());
-        let mut inherited = latest.filter(|it| it.epoch.epoch < self.epoch);
-        inherited.find(|it| it.epoch <= client.epoch && it.offset <= client.offset)
     }
 
     /// Whether the stream must record that a subscriber can't resume, because what it has seen may return with another
@@ -163,7 +150,11 @@ impl OwnedSlot<'_> {
         let stream = self.stream(channel)?;
         let offset = match recover {
             Recover::Since(start) => stream.offset_at(start),
-            Recover::Unread(_) if !is_disabled(Rule::ReplayUnread) => self.received_offset(channel),
+            Recover::Unread(position) if !is_disabled(Rule::ReplayUnread) => {
+                // A power loss may have taken the client's last publication, and its receipts for those before.
+                let seen = position.and_then(|position| stream.seen_up_to(position));
+                self.received_offset(channel).max(seen.map_or(0, |it| it.offset))
+            }
             _ => return None,
         };
         stream.retained_after(offset)
