@@ -403,7 +403,7 @@ impl Operations {
     }
 
     /// The number of pending operations.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len
     }
 

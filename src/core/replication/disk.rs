@@ -6,6 +6,7 @@ mod unsynced;
 mod votes;
 
 use crate::mutant::{Rule, is_disabled};
+use crate::replicated::DiskRule;
 pub use held::AfterSync;
 use orbweb_primitives::frames::Predecessor;
 use orbweb_primitives::ids::Slot;
@@ -28,18 +29,6 @@ pub enum SyncPolicy {
     BeforeAcknowledgement,
     /// Every commit does.
     BeforeCommit,
-}
-
-/// How much a disk needs a change. With the [`SyncPolicy`], it decides whether the commit waits for the disk.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DiskRule {
-    /// The change is never written: nothing depends on it once all its replicas have restarted.
-    Volatile,
-    /// It is written, and one disk is enough: the next owner merges whatever it finds.
-    AnyDisk,
-    /// It changes the registered data. The next owner relies on any one replica of the set, also a restarted one, so each
-    /// needs it on its disk.
-    EveryDisk,
 }
 
 /// The protocol's side of the disk. Without a disk, nothing ever waits.

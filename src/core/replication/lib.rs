@@ -154,7 +154,7 @@ pub use application::{
 };
 pub use backoff::Backoff;
 pub use counters::Counters;
-pub use disk::{AfterSync, Disk, DiskBatch, DiskRule, SyncPolicy, SyncedBatch};
+pub use disk::{AfterSync, Disk, DiskBatch, SyncPolicy, SyncedBatch};
 pub use log::{Entry, Log, UNCOMMITTED_BYTES_MAX, UNCOMMITTED_MAX};
 pub use message::{ForSlot, Measured, Message};
 pub use node::{Context, Node};
@@ -163,7 +163,9 @@ pub use procedures::{
     REPORT_PART_BYTES, ReplicationReport,
 };
 pub use pulls::{PARTS_IN_FLIGHT, PartId, PullId};
-pub use replicated::{CommitRule, MessageOf, NextPart, RegisteredData, Replicated, SummaryScope};
+pub use replicated::{
+    CommitRule, DiskRule, MessageOf, NextPart, RegisteredData, Replicated, SummaryScope,
+};
 pub use replication::Replication;
 pub use slot::{
     Completeness, FollowedSlot, FollowerState, OwnedSlot, OwnerState, Recovery, Replica, Reports,

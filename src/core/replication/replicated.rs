@@ -1,7 +1,6 @@
 //! What the protocol knows of the data that it replicates: sizes, digests and snapshots, and never their meaning.
 use std::fmt::Debug;
 
-use crate::disk::DiskRule;
 use crate::message::{Measured, Message};
 use orbweb_primitives::frames::Lane;
 use orbweb_primitives::ids::{Epoch, Incarnation, Slot, Stamp};
@@ -84,6 +83,18 @@ pub enum CommitRule {
     /// All nodes of the slot's replica set, which a majority has registered. Writes wait while the set changes. In
     /// return, the next owner knows whether it has every commit.
     RegisteredSet,
+}
+
+/// How much a disk needs a change. With the [`crate::SyncPolicy`], it decides whether the commit waits for the disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskRule {
+    /// The change is never written: nothing depends on it once all its replicas have restarted.
+    Volatile,
+    /// It is written, and one disk is enough: the next owner merges whatever it finds.
+    AnyDisk,
+    /// It changes the registered data. The next owner relies on any one replica of the set, also a restarted one, so each
+    /// needs it on its disk.
+    EveryDisk,
 }
 
 /// The state of the *registered data* of a replica: what changes with [`CommitRule::RegisteredSet`] have written.

@@ -1,8 +1,7 @@
 //! The simplest data, for unit tests: a change is its own size, and there are no snapshots.
-use crate::disk::DiskRule;
 use crate::message::Measured;
 use crate::replicated::{
-    CommitRule, MessageOf, NextPart, RegisteredData, Replicated, SummaryScope,
+    CommitRule, DiskRule, MessageOf, NextPart, RegisteredData, Replicated, SummaryScope,
 };
 use orbweb_primitives::frames::Lane;
 use orbweb_primitives::ids::{Incarnation, Slot};

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use crate::application::{Application, OwnerEvent};
-use crate::disk::DiskRule;
 use crate::message::{Message, SLOTS_PER_MESSAGE};
 use crate::node::Context;
-use crate::replicated::Replicated;
+use crate::replicated::{DiskRule, Replicated};
 use crate::replication::Replication;
 use crate::slot::FollowedSlot;
 use crate::timeouts::COMMIT_INTERVAL_MS;

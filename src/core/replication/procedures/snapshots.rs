@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::application::{Application, ReplicaEvent};
-use crate::disk::DiskRule;
 use crate::log::Log;
 use crate::message::{Message, SLOTS_PER_MESSAGE};
 use crate::mutant::{Rule, is_disabled};
 use crate::node::Context;
-use crate::replicated::Replicated;
+use crate::replicated::{DiskRule, Replicated};
 use crate::replication::Replication;
 use crate::slot::FollowerState;
 use crate::snapshots::PendingSnapshot;

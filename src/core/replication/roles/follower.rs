@@ -1,8 +1,9 @@
 //! The follower's steps: it stores the owner's changes as they arrive, and acknowledges them. The data from before
 //! these changes arrives as a snapshot (`procedures/snapshots.rs`).
 use crate::application::{Application, ReplicaEvent};
-use crate::disk::{AppliedRange, DiskRule};
+use crate::disk::AppliedRange;
 use crate::node::Context;
+use crate::replicated::DiskRule;
 use crate::slot::{FollowedSlot, SlotState};
 use orbweb_primitives::frames::{SlotTail, TailAck};
 

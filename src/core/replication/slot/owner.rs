@@ -1,12 +1,11 @@
 //! The owner's state for a slot. All of it is part of the role, so it is dropped as soon as the owner steps down.
 use super::replica::Replica;
 use super::replica_set::ReplicaSetState;
-use crate::disk::DiskRule;
 use crate::lease::Lease;
 use crate::log::{Entry, Log};
 use crate::mutant::{Rule, is_disabled};
 use crate::node::{Context, Node};
-use crate::replicated::Replicated;
+use crate::replicated::{DiskRule, Replicated};
 use orbweb_members::departures::MissingDataWindow;
 use orbweb_primitives::frames::SlotTerm;
 use orbweb_primitives::ids::{Epoch, Incarnation, Slot, Stamp};
