@@ -7,7 +7,9 @@ use orbweb_replication::{
 
 use crate::data::{Change, Part};
 use crate::register::Content;
-use crate::requests::{Cx, Owned, Response, Server, open, propose, propose_version, serve_waiting};
+use crate::requests::{
+    Cx, Owned, Response, Server, Unsynced, open, propose, propose_version, serve_waiting,
+};
 
 impl Application for Server {
     fn on_owner(slot: &mut Owned<'_>, event: OwnerEvent<'_, Self>, cx: &mut Cx<'_>) {
@@ -66,7 +68,11 @@ impl Application for Server {
         match event {
             NodeEvent::CaughtUp => cx.out.has_caught_up = true,
             NodeEvent::Synced(batch) => {
-                cx.out.responses.extend(cx.node.app.unsynced.release(batch))
+                // A second zone may have appeared meanwhile. The outcome of such an append stays unknown.
+                let needs_zones = cx.node.cluster.requires_two_zones();
+                let released = cx.node.app.unsynced.release(batch);
+                let valid = released.filter(|it| it.is_in_two_zones || !needs_zones);
+                cx.out.responses.extend(valid.map(|it| it.response));
             }
             NodeEvent::Promised(slot, _) | NodeEvent::Rerouted(slot, Route::Redirect(_)) => {
                 cx.node.app.waiting.remove(&slot);
@@ -136,7 +142,9 @@ fn complete(slot: &mut Owned<'_>, entry: Entry<Server>, cx: &mut Cx<'_>) {
         Change::Append(_) => {
             let response = Response { request, numbers: Vec::new() };
             let node = &mut *cx.node;
-            cx.out.responses.extend(node.app.unsynced.hold(slot.id, response, &mut node.disk));
+            let held = Unsynced { response, is_in_two_zones: node.cluster.requires_two_zones() };
+            let unheld = node.app.unsynced.hold(slot.id, held, &mut node.disk);
+            cx.out.responses.extend(unheld.map(|it| it.response));
         }
         Change::Write { version, .. } => {
             let response = Response { request, numbers: data.register.values(Some(version.stamp)) };

@@ -142,8 +142,12 @@ impl World {
         let Some(host) = self.hosts[node].as_mut().filter(|_| !self.has_lost_data) else { return };
         self.has_lost_data = true;
 
+        let image = host.image(Default::default());
         for slot in host.replication.slots.iter_mut() {
             if slot.follower().is_some() && !slot.is_registered_replica(&host.node) {
+                // The next sync acknowledges these changes, as if they had been dropped just after it.
+                let dropped = image.data.get(&slot.id).into_iter().flat_map(|it| it.numbers());
+                self.checker.record_synced(node, dropped);
                 slot.take_data(&mut host.node);
                 slot.report_dropped_data(&mut host.node);
             }

@@ -226,7 +226,7 @@ impl Host {
         self.image(self.replication.votes(true, now, &self.node))
     }
 
-    fn image(&self, votes: Votes) -> DiskImage {
+    pub(crate) fn image(&self, votes: Votes) -> DiskImage {
         let data =
             self.replication.slots.iter().filter_map(|slot| Some((slot.id, slot.data()?.clone())));
         DiskImage {

@@ -34,12 +34,20 @@ pub(crate) struct Response {
     pub(crate) numbers: Vec<u64>,
 }
 
+/// The response to an append that waits for the disk.
+#[derive(Debug)]
+pub(crate) struct Unsynced {
+    pub(crate) response: Response,
+    /// Whether its commit needed two zones.
+    pub(crate) is_in_two_zones: bool,
+}
+
 /// The application's state on one node.
 #[derive(Debug, Default)]
 pub(crate) struct Server {
     pub(crate) waiting: BTreeMap<Slot, Vec<Request>>,
     /// The responses to appends that wait for the disk.
-    pub(crate) unsynced: AfterSync<Response>,
+    pub(crate) unsynced: AfterSync<Unsynced>,
     /// The slots that stand for large ones.
     pub(crate) large_slots: BTreeSet<Slot>,
 }

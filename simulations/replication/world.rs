@@ -63,7 +63,7 @@ pub(crate) struct World {
     events: BTreeMap<(Millis, u64), Event>,
     /// Numbers the events, the runs of nodes, and the requests.
     counter: u64,
-    checker: Checker,
+    pub(crate) checker: Checker,
     votes: VoteChecker,
     has_faults: bool,
     /// The requests that must get a response.
