@@ -172,7 +172,7 @@ impl World {
         Ok(())
     }
 
-    /// Tells the checkers what a power loss may take. `destroys_disk`: one disk loses synced data, too.
+    /// Informs the checkers of the data that a power loss may destroy. `destroys_disk`: one disk loses synced data, too.
     fn excuse_unsynced(&mut self, destroys_disk: bool) {
         match self.config.sync_policy {
             SyncPolicy::Periodic => {

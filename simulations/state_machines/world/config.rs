@@ -76,7 +76,7 @@ pub(crate) struct RunConfig {
     pub(crate) outbound_blocked_nodes: u8,
     /// Likewise, this many nodes permanently lose all inbound traffic.
     pub(crate) inbound_blocked_nodes: u8,
-    /// What waits for a node's disk. In `blackouts`, nodes keep their disks. Elsewhere they have one only if something
+    /// A node's sync policy. In `blackouts`, nodes keep their disks. Elsewhere they have one only if something
     /// waits for it, and a node that crashes returns with a new one.
     pub(crate) sync_policy: SyncPolicy,
     /// Interval between two requests of the value workload, which replaces publications; 0 disables it.

@@ -61,7 +61,7 @@ impl Identity {
         config
     }
 
-    /// Nothing tells such nodes apart but the order in which they start.
+    /// Only the order in which they start distinguishes such nodes.
     fn first_unused(first: &Path, name: &NodeName) -> anyhow::Result<Self> {
         for number in 1..=ANONYMOUS_NODES_MAX {
             let suffix = if number == 1 { String::new() } else { format!("-{number}") };

@@ -89,7 +89,7 @@ pub enum DataDirError {
 }
 
 impl DataDirError {
-    /// What the operator of a node can do, unless the message says so.
+    /// The remedy for the operator, unless the message includes one.
     pub fn remedy(&self) -> Option<&'static str> {
         matches!(self, Self::Io { .. }).then_some(
             "this node needs a directory that it can write: fix this one, set another `data_dir`, or set `data_dir = \"none\"` to keep nothing across restarts",

@@ -18,7 +18,7 @@ pub(crate) use unsynced::{AppliedRange, InFlightBatch};
 pub(crate) use votes::Vote;
 use votes::VoteJournal;
 
-/// What waits for a node's disk. Other nodes needn't know it, so it may differ between nodes.
+/// Selects the changes that wait for a node's disk. Other nodes needn't know it, so it may differ between nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum SyncPolicy {
     /// Nothing does. The node has no disk, or writes it at intervals.
@@ -62,7 +62,7 @@ impl Disk {
         self.policy = policy;
     }
 
-    /// What waits for the disk.
+    /// Selects the changes that wait for the disk.
     #[inline]
     pub fn policy(&self) -> SyncPolicy {
         self.policy

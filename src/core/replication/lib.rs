@@ -58,7 +58,7 @@
 //!
 //! # Disks
 //!
-//! What "a node stores it" means depends on the node's [`SyncPolicy`] and the change's [`DiskRule`]. By default, a node
+//! The meaning of "a node stores it" depends on the node's [`SyncPolicy`] and the change's [`DiskRule`]. By default, a node
 //! counts as a replica of registered data only once its disk has that. Any other change is committed from memory, so that
 //! readers get it at once, and the application holds back only its acknowledgement ([`AfterSync`]). The one disk that
 //! then has the change drops it only when another has it: acknowledgements of snapshots and of orphans wait, too.

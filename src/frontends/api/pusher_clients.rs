@@ -18,7 +18,7 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector, OperationBody};
 use orbweb_protocol::removal::{Alias, LOG_OPTIONS, Removal};
 
-/// What a call that closes a user's connections has achieved.
+/// The result of a call that closes a user's connections.
 #[derive(Serialize)]
 pub(super) struct Closed {
     connections: usize,

@@ -7,7 +7,7 @@ use tokio_postgres::{Client, Error};
 
 use orbweb_protocol::identity::ClusterId;
 
-/// Tells a record from a large object of the application.
+/// Distinguishes a record from a large object of the application.
 const MARKER: &str = "orbweb-outbox";
 /// More than a record with the longest cluster name needs.
 const RECORD_BYTES_MAX: i32 = 256;

@@ -121,7 +121,7 @@ impl LoadedData {
 /// The write-ahead log, and the result of a write to it.
 type WriteOutcome = (DiskLog<BoxedLogFiles>, Result<(), WriteError>);
 
-/// What waits for the node's disk.
+/// The sync policy that the settings select.
 pub(crate) fn sync_policy(config: &Config) -> SyncPolicy {
     match config.data_sync {
         _ if config.data_dir.is_none() => SyncPolicy::Periodic,

@@ -34,7 +34,7 @@ impl OwnedSlot<'_> {
         }
     }
 
-    /// Tells this node's disk how far the values are committed, if that has changed.
+    /// Writes to this node's disk how far the values are committed, if that has changed.
     pub(super) fn journal_commit(&mut self, cx: &mut SlotContext<'_>) {
         if !std::mem::take(&mut self.state.value_writes.has_new_commit) {
             return;

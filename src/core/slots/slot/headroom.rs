@@ -9,7 +9,7 @@ use orbweb_protocol::headroom::Headroom;
 use orbweb_replication::{DiskRule, SyncPolicy};
 use orbweb_values::execution::Growth;
 
-/// What a request would add to a slot.
+/// The kind of data that a request would add to a slot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum NewData {
     /// A publication to a channel with history.

@@ -24,7 +24,7 @@ impl OperationResult {
 #[derive(Debug)]
 pub(crate) struct UnsyncedResult {
     pub(crate) result: OperationResult,
-    /// What its change had to meet at the commit.
+    /// The requirement that its change met at the commit.
     requirement: Requirement,
 }
 

@@ -1,4 +1,4 @@
-//! What an application has signed for one connection, and what its backend has taken back.
+//! The permissions that an application has signed for one connection, and those that its backend has revoked.
 use super::Entitlement;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::removal::Alias;
@@ -48,7 +48,7 @@ impl Access {
     }
 
     /// Whether a signature for this channel counts. A signature covers only the connection and the channel, so after a
-    /// removal, a new one can't be told from the old one.
+    /// removal, a new one can't be distinguished from the old one.
     pub(crate) fn accepts_signature(&self, channel: &Channel) -> bool {
         !self.is_full() && !self.revoked.contains(channel)
     }

@@ -1,4 +1,4 @@
-//! What waits for the disks: with `data_sync = "0s"` every commit, and by default only writers. Disks are written only
+//! The wait for the disks: with `data_sync = "0s"` every commit, and by default only writers. Disks are written only
 //! when a test says so.
 use super::handover::cluster_state_event;
 use super::locks::{is_granted, key, lock, lock_holder, read};
