@@ -81,6 +81,16 @@ async def test_a_removed_user_recovers_nothing_on_any_node_even_if_the_page_was_
         assert found == ["gap", "gap", 1]
 
 
+async def test_an_unidentified_page_that_was_offline_recovers_nothing_after_terminate() -> None:
+    async with cluster(1, more=RECOVERING) as c:
+        async with connected(c[0]) as client:
+            _, position = await client.join("private-a", None)
+
+        assert await request(c[0], "POST", "/apps/1/users/ann/terminate_connections", {}) == (200, {})
+        await publish(c[0], "private-a", 1)
+        assert await first_after_resuming(c[0], "private-a", None, position) == "gap"
+
+
 async def test_unsubscribe_reaches_a_page_whose_user_is_unknown_and_terminate_admits_that_it_cannot() -> None:
     async with cluster(2, more=RECOVERING) as c, connected(c[0]) as unknown, connected(c[0]) as member:
         _, position = await unknown.join("private-a")

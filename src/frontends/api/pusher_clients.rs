@@ -65,7 +65,10 @@ impl OwnerClient {
         let is_for_all = selection == ConnectionSelector::default();
         let members = self.control_alias(subject, selection, close).await?.len();
         if is_for_all {
-            self.record_removal(app, Removal { subject, channel: None, time_ms }).await?;
+            // No count includes an unidentified page that is offline, and it may be the user's.
+            for subject in [subject, alias] {
+                self.record_removal(app, Removal { subject, channel: None, time_ms }).await?;
+            }
         }
         Ok(Closed {
             connections: closed + members,

@@ -217,8 +217,9 @@ impl Session {
         channel: &Channel,
         ctx: Context<'_>,
     ) -> Option<RemovalCheck> {
-        let user = self.dialect.as_ref()?.access.entitlement().user;
-        RemovalCheck::new(earlier?, user, channel, ctx.unix_ms)
+        let client = self.dialect.as_ref()?;
+        let (user, prefix) = (client.access.entitlement().user, client.dialect.prefixes().0);
+        RemovalCheck::new(earlier?, user, prefix, channel, ctx.unix_ms)
     }
 
     /// Tells a client of a dialect that the backend removes it from a channel, and keeps it from returning with the same

@@ -13,21 +13,27 @@ use orbweb_delivery::event::Recover;
 pub(super) struct RemovalCheck {
     /// Whose log is read next.
     pub(super) subject: Alias,
-    /// The client's present user, if the earlier subscription had another one or none.
+    /// The client's present user, if the earlier subscription had another one or none. If neither has one, the removal of
+    /// any of the application's users may have meant this client.
     then: Option<Alias>,
     since_ms: u64,
 }
 
 impl RemovalCheck {
     /// The check for a client that presents an entitlement; `None` if a removal could have been forgotten by now.
+    /// `prefix` is what the application's channels begin with.
     pub(super) fn new(
         earlier: Entitlement,
         user: Option<Alias>,
+        prefix: &str,
         channel: &Channel,
         unix_ms: u64,
     ) -> Option<Self> {
         let subject = earlier.user.unwrap_or_else(|| Alias::unidentified_in(channel));
-        let then = user.filter(|user| *user != subject);
+        let then = match (earlier.user, user) {
+            (None, None) => Some(Alias::unidentified(prefix)),
+            _ => user.filter(|user| *user != subject),
+        };
         let is_recent = unix_ms.saturating_sub(earlier.since_ms) < REMOVAL_TTL_MS;
         is_recent.then_some(Self { subject, then, since_ms: earlier.since_ms })
     }

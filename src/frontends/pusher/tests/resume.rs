@@ -220,6 +220,8 @@ async fn a_page_that_was_removed_since_its_subscription_gets_a_gap() {
         ("presence-a", Alias::user("u-ann"), 1, false),
         ("presence-a", Alias::user("u-bo"), u64::MAX, false),
         ("private-a", Alias::unidentified_in(&private), u64::MAX, true),
+        ("private-a", Alias::unidentified("app:"), u64::MAX, true),
+        ("presence-a", Alias::unidentified("app:"), u64::MAX, false),
     ] {
         run(pusher_config(), async |harness| {
             let (_, position) = Page::first(&harness, name).await;
