@@ -7,6 +7,8 @@ orbweb_protocol::rules! {
     OwnerAcknowledges = "owner-acknowledges",
     /// An operation keeps its number when it is retried.
     RetryKeepsNumber = "retry-keeps-number",
+    /// A requester accepts an early reply only if it has sent the operation to no other node.
+    EarlyReplyNeedsOneCopy = "early-reply-needs-one-copy",
     /// A requester delivers only publications that continue the position that it has reached.
     ContinuesPosition = "continues-position",
     /// A requester compares its member lists with the owners', and announces the joins and leaves that it has missed.

@@ -209,6 +209,13 @@ impl Operations {
         Some(pending)
     }
 
+    /// Whether an operation is pending, and was sent to more than one node.
+    pub fn was_rerouted(&self, slot: Slot, number: u64) -> bool {
+        let Some(Queue { pending, .. }) = self.queues.get(slot) else { return false };
+        let index = pending.binary_search_by_key(&number, |pending| pending.number);
+        index.is_ok_and(|index| pending[index].was_rerouted)
+    }
+
     /// Replaces a write of values with its withdrawal. Returns its number, if it is still pending.
     pub fn withdraw(&mut self, request: RequestId, slot: Slot) -> Option<u64> {
         let queue = self.queues.get_mut(slot)?;

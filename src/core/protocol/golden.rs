@@ -43,7 +43,8 @@ const FRAMES: &str = concat!(
     include_str!("../../../tests/fixtures/golden/frames-5.txt"),
     include_str!("../../../tests/fixtures/golden/frames-6.txt"),
     include_str!("../../../tests/fixtures/golden/frames-7.txt"),
-    include_str!("../../../tests/fixtures/golden/frames-8.txt")
+    include_str!("../../../tests/fixtures/golden/frames-8.txt"),
+    include_str!("../../../tests/fixtures/golden/frames-9.txt")
 );
 const LINK_FRAMES: &str = include_str!("../../../tests/fixtures/golden/link-frames-1.txt");
 /// The beginnings of the lines that no supported release sends. This build needn't decode them.
@@ -152,7 +153,7 @@ fn peer_frames_match_released_versions() {
         replicas::with_lost_revocations(),
         replicas::recall(),
         replicas::with_waits(),
-        vec![replicas::gaps(), batches::patch()],
+        vec![replicas::gaps(), batches::patch(), values::early_reply()],
     ]
     .concat();
     compare(&frames, FRAMES, to_msgpack, |bytes| PeerFrame::decode(bytes).expect("a frame"));

@@ -124,6 +124,12 @@ impl Disk {
         self.votes.record_failure();
     }
 
+    /// Whether the last write has failed. A stall is no failure.
+    #[inline]
+    pub fn has_failed(&self) -> bool {
+        self.acks.has_failed()
+    }
+
     /// Whether the disk can't be written, so that nothing new can be acknowledged.
     pub fn is_failing(&self) -> bool {
         self.acks.is_disk_failing()

@@ -47,6 +47,8 @@ orbweb_protocol::rules! {
     RetryGetsFirstReply = "retry-gets-first-reply",
     /// An owner returns a value only once it is committed.
     ValuesReadCommitted = "values-read-committed",
+    /// An operation that changes nothing is answered before its commit only if it has read only committed keys.
+    EarlyReplyReadsCommitted = "early-reply-reads-committed",
     /// The result of a publication, or of a change of a user, waits until a disk has that.
     SyncBeforeResult = "sync-before-result",
     /// Unless `data_sync` is an interval, a disk learns that the last change of values is committed.
@@ -72,8 +74,8 @@ orbweb_protocol::rules! {
     KeepTombstones = "keep-tombstones",
     /// While a script runs, other writes to the values of its slot wait.
     ScriptLocksSlot = "script-locks-slot",
-/// A request for a channel doesn't wait behind requests for values.
-ChannelsOvertakeValues = "channels-overtake-values",
+    /// A request for a channel doesn't wait behind requests for values.
+    ChannelsOvertakeValues = "channels-overtake-values",
     /// Requests for values don't time out while their owner runs a long script or replicates a large write.
     WaitWhileBusy = "wait-while-busy",
     /// A large write goes at the pace of the slowest responsive follower, although a commit may not need that one.

@@ -188,11 +188,9 @@ impl SegmentIndex {
         self.bytes() > self.live_bytes + threshold
     }
 
-    /// How much more free space a write needs; `None` if there is enough. Some space is reserved, so that the log can
-    /// be compacted when data has expired.
-    pub(super) fn space_shortfall(&self) -> Option<u64> {
-        let reserved = (self.compaction_cost() + self.segment_bytes / 4).min(self.bytes());
-        (self.free_bytes < reserved).then(|| reserved - self.free_bytes)
+    /// The free space that a write needs. It is reserved, so that the log can be compacted when data has expired.
+    pub(super) fn reserved_bytes(&self) -> u64 {
+        (self.compaction_cost() + self.segment_bytes / 4).min(self.bytes())
     }
 
     /// Returns the slots to rewrite at this cluster time. Compaction is due if the log is more than twice as large as

@@ -226,9 +226,12 @@ impl<F: LogFiles> DiskLog<F> {
         members: &Members,
     ) -> io::Result<()> {
         self.index.free_bytes = self.files.free_bytes();
-        if let Some(shortfall) = self.index.space_shortfall() {
-            let cause =
-                format!("the volume is full: {} MB more are needed", shortfall.div_ceil(1_000_000));
+        let reserved = self.index.reserved_bytes();
+        if self.index.free_bytes < reserved {
+            let cause = format!(
+                "the volume is full, except for the {} MB that compaction needs",
+                reserved.div_ceil(1_000_000)
+            );
             return Err(io::Error::new(ErrorKind::StorageFull, cause));
         }
         if self.header.format < FORMAT_MAX

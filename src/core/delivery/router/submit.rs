@@ -93,7 +93,17 @@ impl Operations {
                 Reply::Published { position, copies }
             }
             Outcome::Changed { replicas: copies } => Reply::Changed { copies },
-            Outcome::Values(reply) => Reply::Values(reply),
+            // The copy at another node might write. After a retry, the owner responds when its replicas have the reply.
+            Outcome::Unchanged(_)
+                if self.was_rerouted(slot, number)
+                    && !is_disabled(Rule::EarlyReplyNeedsOneCopy) =>
+            {
+                if self.owner(slot) == Some(from) {
+                    self.send_to(from, slot, OperationsToSend::Only(number), context);
+                }
+                return;
+            }
+            Outcome::Values(reply) | Outcome::Unchanged(reply) => Reply::Values(reply),
             Outcome::Failed(code) => Reply::Failed(code),
             Outcome::Expected(expected) => {
                 if self.rewind(slot, expected, from, context.now) {

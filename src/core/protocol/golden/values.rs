@@ -61,6 +61,10 @@ pub(super) fn outcomes() -> Vec<Outcome> {
     replies.map(Outcome::Values).into()
 }
 
+pub(super) fn early_reply() -> PeerFrame {
+    PeerFrame::Result { slot: SLOT, number: 7, outcome: Outcome::Unchanged(ValueReply::Conflict) }
+}
+
 pub(super) fn queries() -> Vec<Query> {
     let list = ValueQuery::List { slot: SLOT, space: KeySpace::Variables, from: 7 };
     [ValueQuery::Read(key()), list, ValueQuery::Reserve(queue())].map(Query::Values).into()

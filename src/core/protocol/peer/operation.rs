@@ -133,4 +133,8 @@ pub enum Outcome {
     // Version 4.
     /// The request on values has run, in this attempt or an earlier one, and all required replicas have its result.
     Values(ValueReply),
+
+    // Version 9.
+    /// The request on values has run, and has changed nothing. Only the sender knows that, so another node may still run it.
+    Unchanged(ValueReply),
 }

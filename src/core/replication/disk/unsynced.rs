@@ -107,7 +107,13 @@ impl UnsyncedAcks {
 
     /// Whether the disk can't be written, so that nothing new can be acknowledged.
     pub(crate) fn is_disk_failing(&self) -> bool {
-        self.is_stalled || self.last_failed > self.last_synced
+        self.is_stalled || self.has_failed()
+    }
+
+    /// Whether the last batch that has ended couldn't be written.
+    #[inline]
+    pub(super) fn has_failed(&self) -> bool {
+        self.last_failed > self.last_synced
     }
 
     /// Records what the batch that is being taken covers: all slots except the unwritten ones. `applied` returns

@@ -2,7 +2,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::epochs;
-use crate::application::Application;
+use crate::application::{Application, Route};
 use crate::message::Message;
 use crate::mutant::{Rule, is_disabled};
 use crate::node::{Context, Node};
@@ -142,7 +142,11 @@ impl<A: Application> Replication<A> {
             self.confirm_slot(slot, grantor, at, cx.node);
         }
         for slot in waiting.into_keys() {
-            self.resume(slot, cx);
+            // A reply may wait for the lease, too, and not only a request.
+            match self.route(slot, cx.now, cx.node) {
+                Route::Serve => self.unblock(slot, cx),
+                _ => self.resume(slot, cx),
+            }
         }
         if needs_list {
             self.send_list(grantor, cx);

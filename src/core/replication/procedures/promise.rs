@@ -160,13 +160,14 @@ impl<A: Application> Replication<A> {
             return;
         }
         match self.route(slot, cx.now, cx.node) {
-            Route::Serve => self
-                .slots
-                .owned(slot)
-                .expect("only an owner serves")
-                .notify(OwnerEvent::Unblocked, cx),
+            Route::Serve => self.unblock(slot, cx),
             route => A::on_node(NodeEvent::Rerouted(slot, route), cx),
         }
+    }
+
+    /// Lets the application continue with whatever waits in a slot that this node serves.
+    pub(super) fn unblock(&mut self, slot: Slot, cx: &mut Context<'_, A>) {
+        self.slots.owned(slot).expect("only an owner serves").notify(OwnerEvent::Unblocked, cx);
     }
 }
 

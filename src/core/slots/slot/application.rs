@@ -46,7 +46,10 @@ impl Application for Shared {
             OwnerEvent::Committed { entry, replicas } => slot.handle_commit(entry, replicas, cx),
             OwnerEvent::Progress => OwnedValues(&mut slot).continue_large_write(cx),
             OwnerEvent::CommitSent => slot.journal_commit(cx),
-            OwnerEvent::Unblocked => slot.serve_parked(cx),
+            OwnerEvent::Unblocked => {
+                OwnedValues(&mut slot).send_early_replies(cx);
+                slot.serve_parked(cx)
+            }
             OwnerEvent::UncleanFailover => slot.record_unclean_failover(cx),
             OwnerEvent::TakeOver => OwnedValues(&mut slot).propose_takeover(cx),
             OwnerEvent::SetReady => slot.commit_inherited_values(cx.node),

@@ -5,6 +5,7 @@ use super::owned::OwnedSlot;
 use super::replica::commit_change;
 use super::requests::delivery_frame;
 use super::results::OperationResult;
+use super::values::OwnedValues;
 use super::waiters::Waiters;
 use crate::data::slot_data::{Committed, CommittedPublication};
 use orbweb_protocol::codes::ErrorCode;
@@ -53,8 +54,9 @@ impl OwnedSlot<'_> {
         cx: &mut SlotContext<'_>,
     ) {
         let UncommittedChange { index, change, waiters } = waiting;
-        let Waiters { mut operations, responses, transient, expired_keys, follows_pause, .. } =
-            waiters;
+        let Waiters {
+            mut operations, responses, transient, expired_keys, needs_confirmation, ..
+        } = waiters;
         let committed = commit_change(self.replica, index, &change, cx.node);
         let outcome = match (&*change, committed) {
             (Change::Publish { channel, entry, .. }, committed) => {
@@ -89,8 +91,8 @@ impl OwnedSlot<'_> {
                     self.state.value_writes.committed_at = cx.now;
                     self.state.value_writes.has_new_commit = true;
                 }
-                if follows_pause {
-                    self.owner.require_confirmation();
+                if needs_confirmation {
+                    OwnedValues(self).confirm_again();
                 }
                 for response in responses {
                     response.send(cx.out);

@@ -1,5 +1,6 @@
 //! The owner's state for a slot, besides that of the replication protocol. It is part of the role, so it is dropped as
 //! soon as the slot is promised to another node.
+use std::collections::VecDeque;
 use std::ops::Deref;
 
 use super::decisions::Decisions;
@@ -12,6 +13,7 @@ use crate::data::slot_data::SlotData;
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::ChangeRange;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
@@ -69,6 +71,10 @@ pub(crate) struct ValueWrites {
     /// The results that wait for a confirmation of the replica set: those of the writes that were in flight when it was
     /// chosen, or that followed a pause.
     pub(super) held_results: Vec<OperationResult>,
+    /// The index of the first change of the last set that had to be confirmed again.
+    pub(super) confirmed_set: Option<u64>,
+    /// The operations whose early replies wait for a lease, each with the time at which it ran.
+    pub(super) early_replies: VecDeque<(OperationId, Millis)>,
     /// The index at which the latest change in parts ends, and when it was made.
     pub(crate) last_large_change: (u64, Millis),
 }

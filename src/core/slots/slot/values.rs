@@ -1,6 +1,5 @@
 //! The owner's operations on values. It executes each request once, appends the result to the replication log together
-//! with the reply, and responds when that is committed. A request that changes nothing is logged, too: its reply may
-//! depend on uncommitted changes, and a retry must get the same one. But no disk gets that entry.
+//! with the reply, and responds when that is committed. `values/unchanged.rs` has the requests that change nothing.
 mod large_write;
 mod missing;
 mod reads;
@@ -8,6 +7,7 @@ mod removal;
 mod replica_set;
 mod revocations;
 mod scripts;
+mod unchanged;
 mod workers;
 
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use orbweb_protocol::peer::{
 };
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
-use orbweb_protocol::value::{ValueKey, ValueRequest};
+use orbweb_protocol::value::{ValueKey, ValueReply, ValueRequest};
 use orbweb_replication::SetPhase;
 use orbweb_values::execution::{Executed, Execution, WriteMode};
 use orbweb_values::large_write::{Parts, set_index};
@@ -47,7 +47,7 @@ impl OwnedValues<'_, '_> {
         self.0.data().map_or(ValueTable::EMPTY, |data| &data.values)
     }
 
-    /// Whether an operation can be served at once. A slot's first operation starts the version vector
+    /// Whether an operation can be served or refused at once. A slot's first operation starts the version vector
     /// of its values.
     pub(super) fn accepts_writes(
         &mut self,
@@ -60,7 +60,28 @@ impl OwnedValues<'_, '_> {
         }
 
         self.0.protocol().take_over(cx);
-        self.0.protocol().request_set(cx) == SetPhase::Serving && self.0.protocol().confirm_set(cx)
+        let is_serving = self.0.protocol().request_set(cx) == SetPhase::Serving;
+        let is_confirmed = is_serving && self.0.protocol().confirm_set(cx);
+
+        // A wait for a failed disk might never end, and a deletion may be what frees it.
+        is_confirmed || is_serving && self.confirms_after_pause() || cx.node.disk.has_failed()
+    }
+
+    /// Why a request for these keys that doesn't wait can't be served either.
+    fn obstacle<'a>(
+        &self,
+        keys: impl IntoIterator<Item = &'a ValueKey>,
+        cx: &SlotContext<'_>,
+    ) -> Option<ErrorCode> {
+        if self.lacks(keys, cx) {
+            return Some(ErrorCode::NoReplica);
+        }
+        self.awaits_failed_disk(cx).then_some(ErrorCode::NoDisk)
+    }
+
+    /// Whether the slot has no replica set yet, and can't get one because this node's disk has failed.
+    fn awaits_failed_disk(&self, cx: &SlotContext<'_>) -> bool {
+        cx.node.disk.has_failed() && self.0.owner.set_phase(cx.node, cx.now) != SetPhase::Serving
     }
 
     /// Executes a request, unless it was executed before. `None`: the sender gets the result once the change is
@@ -72,12 +93,16 @@ impl OwnedValues<'_, '_> {
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
         match status {
-            OperationStatus::Replied(_) if self.lacks(request.keys(), cx) => {
+            OperationStatus::Replied(_) if self.obstacle(request.keys(), cx).is_some() => {
                 Some(Outcome::Failed(ErrorCode::Internal))
             }
             OperationStatus::Replied(reply) => {
                 cx.node.app.counters.duplicate_operations += 1;
-                self.0.find_by_waiter(id).is_none().then_some(Outcome::Values(reply))
+                if let Some(waiters) = self.0.find_by_reply(id) {
+                    waiters.add_operation(id);
+                    return None;
+                }
+                self.0.owner.is_confirmed().then_some(Outcome::Values(reply))
             }
             OperationStatus::RefusedBefore(code) => Some(Outcome::Failed(code)),
             OperationStatus::New => {
@@ -97,13 +122,14 @@ impl OwnedValues<'_, '_> {
         request: &ValueRequest,
         cx: &mut SlotContext<'_>,
     ) -> Result<(), ErrorCode> {
-        if self.lacks(request.keys(), cx) {
-            return Err(ErrorCode::NoReplica);
+        if let Some(code) = self.obstacle(request.keys(), cx) {
+            return Err(code);
         } else if !self.0.owner.accepts_changes() {
             return Err(ErrorCode::TooManyRequests);
         }
 
         let time = self.0.state.frozen_time(cx.now).unwrap_or(cx.now);
+        let mut script_reads_committed = false;
         let (executed, parts) = match self.take_script_result(id, cx) {
             Some(ScriptPhase::Prepared(write)) => {
                 let mut executed = write.executed?;
@@ -116,6 +142,7 @@ impl OwnedValues<'_, '_> {
                 if self.lacks(script.transaction.keys().chain(request.keys()), cx) {
                     return Err(ErrorCode::NoReplica);
                 }
+                script_reads_committed = self.script_reads_committed(&script);
                 let mut executed = self.start_execution(time, cx).run_script(script, cx.now)?;
                 let parts = Parts::of(
                     &mut executed,
@@ -127,39 +154,49 @@ impl OwnedValues<'_, '_> {
             }
             _ => (self.start_execution(time, cx).run_request(request, cx.now)?, None),
         };
-        self.check_capacity(&executed, cx)?;
 
-        let Executed { reply, is_large_read, mut change, expired, .. } = executed;
+        if executed.change.changes_nothing() && allows_lone_replies(cx) {
+            let reads_committed = script_reads_committed || self.reads_committed(request);
+            return self.answer_unchanged(id, lowest, executed.reply, reads_committed, cx);
+        }
+        self.check_capacity(&executed, cx)?;
+        self.propose_write(id, lowest, executed, parts, cx);
+        Ok(())
+    }
+
+    /// Logs the change of an operation, and its reply.
+    fn propose_write(
+        &mut self,
+        id: OperationId,
+        lowest: u64,
+        Executed { reply, is_large_read, mut change, expired, .. }: Executed,
+        parts: Option<Parts>,
+        cx: &mut SlotContext<'_>,
+    ) {
         let has_workers = self.0.state.workers.is_some();
         let ready: SmallVec<[_; 1]> =
             ready_for_workers(&change).take_while(|_| has_workers).collect();
-        let cached =
-            |reply| smallvec![ReplySnapshot { operation: id, reply, ttl_ms: REPLY_TTL_MS }];
 
         // The reply travels with the write, unless that would put a read on the disks.
-        let allows_lone_reply = cx.node.cluster.protocol_version >= PROTOCOL_OF_LONE_REPLIES;
-        let mut reply = Some(reply);
-        if !change.changes_nothing() || !allows_lone_reply {
-            change.replies = cached(reply.take_if(|_| !(is_large_read && allows_lone_reply)));
-            let follows_pause = self.follows_pause(cx);
-            let waiters = match parts {
-                Some(parts) => self.propose_in_parts(change, parts, lowest, cx),
-                None => self.propose(change, Vec::new(), lowest, cx),
-            };
-            waiters.expired_keys = expired;
-            waiters.follows_pause = follows_pause;
-            if reply.is_none() {
-                waiters.operations.push(id);
-            }
-        }
-        if reply.is_some() {
-            self.propose_lone_reply(cached(reply), lowest, cx).operations.push(id);
+        let mut lone_reply = Some(reply);
+        let reply = lone_reply.take_if(|_| !(is_large_read && allows_lone_replies(cx)));
+        change.replies = to_cache(id, reply);
+
+        let needs_confirmation = self.needs_confirmation(cx);
+        let waiters = match parts {
+            Some(parts) => self.propose_in_parts(change, parts, lowest, cx),
+            None => self.propose(change, Vec::new(), lowest, cx),
+        };
+        waiters.expired_keys = expired;
+        waiters.needs_confirmation = needs_confirmation;
+        match lone_reply {
+            Some(reply) => self.propose_lone_reply(id, reply, lowest, cx),
+            None => waiters.operations.push(id),
         }
 
         for awaited in &ready {
             self.wake_workers(awaited, cx);
         }
-        Ok(())
     }
 
     fn check_capacity(
@@ -206,16 +243,27 @@ impl OwnedValues<'_, '_> {
         waiters
     }
 
-    /// Proposes a change that only stores a reply. The replicas keep it in memory.
+    /// Proposes a change that only stores the reply to an operation. The replicas keep it in memory.
     fn propose_lone_reply(
         &mut self,
-        replies: SmallVec<[ReplySnapshot; 1]>,
+        id: OperationId,
+        reply: ValueReply,
         lowest_pending: u64,
         cx: &mut SlotContext<'_>,
-    ) -> &mut Waiters {
+    ) {
         let Stamp { epoch, index } = self.0.next_stamp();
+        let replies = to_cache(id, Some(reply));
         let change = Arc::new(ValuesSnapshot { replies, ..ValuesSnapshot::new(epoch) });
         let link = self.table().next_link(index).map(ChangeLink::to_reply_only);
-        self.0.propose(Change::Values { change, lowest_pending, link }, cx)
+        self.0.propose(Change::Values { change, lowest_pending, link }, cx).operations.push(id);
     }
+}
+
+fn allows_lone_replies(cx: &SlotContext<'_>) -> bool {
+    cx.node.cluster.protocol_version >= PROTOCOL_OF_LONE_REPLIES
+}
+
+/// An entry for the reply cache. Without a reply, it only says that the operation has run.
+fn to_cache(operation: OperationId, reply: Option<ValueReply>) -> SmallVec<[ReplySnapshot; 1]> {
+    smallvec![ReplySnapshot { operation, reply, ttl_ms: REPLY_TTL_MS }]
 }

@@ -36,8 +36,8 @@ pub(crate) struct Waiters {
     pub(crate) transient: Option<Arc<Message>>,
     /// The expired keys that the change removes, if the node is notified of them.
     pub(crate) expired_keys: Vec<ValueKey>,
-    /// Whether it is a write of values whose result needs another commit: see `OwnedValues::follows_pause`.
-    pub(crate) follows_pause: bool,
+    /// Whether it is a write of values whose result needs another commit: see `OwnedValues::needs_confirmation`.
+    pub(crate) needs_confirmation: bool,
 }
 
 /// A response to a requester's query.
@@ -100,6 +100,9 @@ impl OwnedSlot<'_> {
         }
         let from = request.from;
         let follows_operations = !matches!(&request.frame, PeerFrame::Interest { .. });
+        // Values wait for disks, and only a backup depends on them.
+        let follows_values =
+            matches!(&request.frame, PeerFrame::Query { query: Query::Export(_), .. });
         let maybe_delivered =
             if is_disabled(Rule::ReadAfterDelivered) { 0 } else { log.maybe_delivered() };
         let queried_channel = match &request.frame {
@@ -112,7 +115,8 @@ impl OwnedSlot<'_> {
             let is_maybe_delivered = waiting.index <= maybe_delivered
                 && stream_position(&waiting.change)
                     .is_some_and(|(channel, _)| queried_channel == Some(channel));
-            let has_operation = operations.iter().any(|operation| operation.requester == from);
+            let has_operation = operations.iter().any(|operation| operation.requester == from)
+                && (follows_values || !matches!(*waiting.change, Change::Values { .. }));
             has_query || is_maybe_delivered || has_operation && follows_operations
         };
         let Some(waiting) = log.uncommitted_mut().rev().find(blocks) else { return Some(request) };
@@ -159,6 +163,18 @@ impl OwnedSlot<'_> {
     pub(crate) fn find_by_waiter(&mut self, operation: OperationId) -> Option<&mut Waiters> {
         let mut latest = self.owner.log_mut()?.uncommitted_mut().rev().map(|it| &mut it.waiters);
         latest.find(|waiters| waiters.operations.contains(&operation))
+    }
+
+    /// Finds the waiters of the uncommitted change that has the reply to an operation on values.
+    pub(crate) fn find_by_reply(&mut self, operation: OperationId) -> Option<&mut Waiters> {
+        let has_reply = |change: &Change| match change {
+            Change::Values { change, .. } => {
+                change.replies.iter().any(|it| it.operation == operation)
+            }
+            _ => false,
+        };
+        let mut latest = self.owner.log_mut()?.uncommitted_mut().rev();
+        Some(&mut latest.find(|it| has_reply(&it.change))?.waiters)
     }
 
     /// Whether a change of a user's record is in the log and uncommitted.

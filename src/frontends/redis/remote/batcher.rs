@@ -1,5 +1,5 @@
-//! Group commit for jobs. A node has one job in flight for each slot, and the commands that need one meanwhile
-//! form the next one. So the owner's queue stays short, however many clients there are.
+//! Group commit for jobs. For each slot, a node has one job in flight that may write, and one that only reads. The
+//! commands that need one meanwhile form the next one. So the owner's queue stays short, however many clients there are.
 use std::collections::VecDeque;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::pin::pin;
@@ -34,6 +34,8 @@ struct QueueId {
     group: Option<GroupId>,
     layout_version: u64,
     timeout_ms: u64,
+    /// Commands that can't write don't queue behind a batch that waits for a disk.
+    is_read_only: bool,
 }
 
 /// Consecutive commands of one client.
@@ -72,6 +74,7 @@ impl JobBatcher {
             group: key.group(),
             layout_version: layout.version,
             timeout_ms: current_timeout_ms(),
+            is_read_only: commands.iter().flatten().all(PlanPart::is_read_only),
         };
         let (caller, replies) = oneshot::channel();
         let count = commands.len();

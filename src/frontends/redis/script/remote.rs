@@ -31,7 +31,7 @@ pub(crate) struct RemoteCall {
     database: u8,
     /// The rights to publish, to read and to manage.
     rights: [bool; 3],
-    may_write: bool,
+    pub(crate) may_write: bool,
 }
 
 impl RemoteCall {

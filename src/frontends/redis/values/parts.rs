@@ -28,6 +28,12 @@ impl SavedCall {
         self.args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum()
     }
 
+    fn is_read_only(&self) -> bool {
+        let args: Vec<_> = self.args.iter().map(|arg| &arg[..]).collect();
+        let command = args.first().and_then(|_| commands::lookup(&args).ok());
+        command.is_some_and(|command| matches!(command.kind, CommandKind::Read(_)))
+    }
+
     /// Passes the command and its call to a function.
     pub(super) fn with_call<T>(
         &self,
@@ -88,6 +94,16 @@ impl PlanPart {
     /// Whether it may change a key.
     pub(super) fn may_write(&self) -> bool {
         !matches!(self, Self::Step(step) if !step.writes())
+    }
+
+    /// Whether it can't change a key, whatever it reads.
+    pub(crate) fn is_read_only(&self) -> bool {
+        match self {
+            Self::Step(step) => !step.writes(),
+            Self::Command(call, _) => call.is_read_only(),
+            Self::Script(call) => !call.may_write,
+            Self::Database(_) => false,
+        }
     }
 
     /// Whether its result may have values or members.

@@ -5,7 +5,10 @@ use super::locks::{is_granted, key, lock, lock_holder, read};
 use super::*;
 use orbweb_protocol::disk::append;
 use orbweb_protocol::headroom::Headroom;
-use orbweb_protocol::value::{Transaction, Ttl, ValueEdit, ValueRequest, ValueStep};
+use orbweb_protocol::peer::Outcome;
+use orbweb_protocol::value::{
+    Transaction, Ttl, ValueEdit, ValueKey, ValueReply, ValueRequest, ValueStep,
+};
 use orbweb_slots::disk::SyncPolicy;
 
 const NODES: [Incarnation; 3] = [Incarnation(4), Incarnation(5), Incarnation(6)];
@@ -285,6 +288,82 @@ fn an_operation_that_changes_nothing_needs_no_disk_and_keeps_its_reply_through_a
         mesh.run(100);
     }
     assert_eq!(mesh.replies.remove(&number).map(is_granted), Some(Ok(false)));
+}
+
+/// Changes another key in the slot of the lock.
+fn edit_neighbour(edit: ValueEdit) -> RequestKind {
+    let name = |number: u32| ValueKey::new(key().space(), number.to_string().as_bytes());
+    let mut keys = (0..).flat_map(name);
+    let neighbour = keys.find(|it| it.slot(SLOTS) == key().slot(SLOTS)).expect("a key");
+    let request = ValueRequest::Run(ValueStep::new(neighbour, edit).into());
+    RequestKind::Operation(OperationBody::Values(request.into()))
+}
+
+fn set_neighbour() -> RequestKind {
+    edit_neighbour(ValueEdit::Set("1".into(), Ttl::Infinite))
+}
+
+#[test]
+fn an_operation_that_changes_nothing_waits_only_for_writes_of_its_own_keys() {
+    let mut mesh = Mesh::with_default_disks();
+    let [owner, follower, third] = mesh.roles();
+    mesh.request_with_disks(third, lock("a"));
+    mesh.run(2_000);
+
+    let write = mesh.start_request(third, alice(), set_neighbour());
+    assert_eq!(is_granted(mesh.request(third, lock("b"))), Ok(false));
+
+    // The write follows a pause, so its result waits for a second commit.
+    for node in [owner, follower] {
+        let batch = mesh.awaited_batch(node).expect("an awaited batch");
+        mesh.inject(node, Event::JournalSynced(batch));
+    }
+    assert_eq!(is_granted(mesh.request(third, lock("b"))), Ok(false));
+    assert!(!mesh.replies.contains_key(&write));
+
+    mesh.request_with_disks(third, super::locks::unlock());
+    let [first, second] = ["c", "d"].map(|it| mesh.start_request(third, alice(), lock(it)));
+    mesh.run(200);
+    assert!(!mesh.replies.contains_key(&second), "the lock that refuses it may still be lost");
+    mesh.sync_all();
+    let granted = [first, second].map(|it| mesh.replies.remove(&it).map(is_granted));
+    assert_eq!(granted, [Some(Ok(true)), Some(Ok(false))]);
+}
+
+#[test]
+fn an_early_reply_counts_only_if_no_other_node_has_got_the_operation() {
+    let mut mesh = Mesh::with_default_disks();
+    let [owner, follower, third] = mesh.roles();
+    mesh.request_with_disks(third, lock("a"));
+
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Result { .. });
+    let number = mesh.start_request(third, alice(), lock("b"));
+    mesh.inject(third, cluster_state_event(&[follower, third], &[], Serving::Full));
+    let outcome = Outcome::Unchanged(ValueReply::Conflict);
+    let result = PeerFrame::Result { slot: key().slot(SLOTS), number: 2, outcome };
+    mesh.inject(third, Event::Frames { from: owner, frames: vec![result] });
+
+    assert_eq!(mesh.replies.get(&number), None);
+}
+
+#[test]
+fn requests_that_would_wait_for_a_failed_disk_are_refused_at_once() {
+    let mut mesh = Mesh::with_default_disks();
+    let [owner, _, third] = mesh.roles();
+    mesh.request_with_disks(third, set_neighbour());
+    let stuck = mesh.start_request(third, alice(), lock("a"));
+    mesh.run(20);
+    let batch = mesh.awaited_batch(owner).expect("an awaited batch");
+    let machine = mesh.machines.get_mut(&owner).expect("a node");
+    machine.disk().record_write_failure(batch, vec![key().slot(SLOTS)]);
+
+    for request in [read(), lock("b"), set_neighbour()] {
+        assert_eq!(mesh.request(third, request), Reply::Failed(ErrorCode::NoDisk));
+    }
+    assert!(matches!(mesh.request(third, edit_neighbour(ValueEdit::ReadOnly)), Reply::Values(_)));
+
+    mesh.sync_all();
+    assert_eq!(mesh.replies.remove(&stuck).map(is_granted), Some(Ok(true)));
 }
 
 #[test]

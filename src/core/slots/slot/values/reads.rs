@@ -50,9 +50,11 @@ impl OwnedValues<'_, '_> {
         if self.lacks(keys, cx) {
             return self.is_refusing(cx);
         }
-        if self.0.protocol().request_set(cx) != SetPhase::Serving
-            || keys.iter().any(|key| self.is_expiry_held(key, cx.now))
-        {
+        if self.0.protocol().request_set(cx) != SetPhase::Serving {
+            // An export has no keys, and waits.
+            return cx.node.disk.has_failed() && !keys.is_empty();
+        }
+        if keys.iter().any(|key| self.is_expiry_held(key, cx.now)) {
             return false;
         }
 
@@ -78,6 +80,11 @@ impl OwnedValues<'_, '_> {
         query: &ValueQuery,
         cx: &mut SlotContext<'_>,
     ) {
+        let refusal =
+            DeferredResponse { to, number, response: Response::Failed(ErrorCode::NoDisk) };
+        if !query.is_wait() && self.awaits_failed_disk(cx) {
+            return refusal.send(cx.out);
+        }
         if !query.is_wait() && !query.keys().iter().all(|key| self.log_expiry(key, cx)) {
             // The requester retries.
             return cx.out.send(to, Lane::Data, PeerFrame::NotOwner { number, owner: None });
@@ -146,6 +153,7 @@ impl OwnedValues<'_, '_> {
         let last = log.and_then(|log| log.uncommitted_mut().rfind(|it| it.change.writes_values()));
         match last.map(|it| &mut it.waiters) {
             None => response.send(cx.out),
+            Some(_) if cx.node.disk.has_failed() => refusal.send(cx.out),
             Some(waiting) if waiting.responses.len() < DEFERRED_MAX => {
                 cx.node.app.counters.queries_deferred += 1;
                 waiting.responses.push(response);

@@ -31,10 +31,28 @@ impl OwnedValues<'_, '_> {
     }
 
     /// Whether the result of a write that is proposed now must wait for the commit of another, empty change.
-    ///
+    pub(super) fn needs_confirmation(&self, cx: &SlotContext<'_>) -> bool {
+        let precedes_confirmation = !self.0.owner.is_confirmed() && !self.confirms_after_pause();
+        precedes_confirmation || self.follows_pause(cx)
+    }
+
+    /// Makes the results of writes wait for another empty change.
+    pub(in crate::slot) fn confirm_again(&mut self) {
+        if self.0.owner.is_confirmed() {
+            self.0.state.value_writes.confirmed_set = Some(self.0.owner.set_chosen_at());
+        }
+        self.0.owner.require_confirmation();
+    }
+
+    /// Whether the current set was confirmed before. Operations then needn't wait for its next confirmation: only the
+    /// results of writes do.
+    pub(super) fn confirms_after_pause(&self) -> bool {
+        self.0.state.value_writes.confirmed_set == Some(self.0.owner.set_chosen_at())
+    }
+
     /// A replica's disk that is restored from a snapshot seems complete, so the next owner may continue from it. If the
     /// other disks knew no commit since that snapshot, they would lose an acknowledged write as an uncommitted one.
-    pub(super) fn follows_pause(&self, cx: &SlotContext<'_>) -> bool {
+    fn follows_pause(&self, cx: &SlotContext<'_>) -> bool {
         cx.now.since(self.0.state.value_writes.committed_at) >= CONFIRM_AFTER_MS
             && cx.node.disk.is_always_complete()
             && cx.node.cluster.required_replicas() > 1
