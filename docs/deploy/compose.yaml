@@ -29,8 +29,6 @@ x-node: &node
     ORBWEB_API_KEYS: ${ORBWEB_API_KEYS:?see the top of this file}
     ORBWEB_ADMIN_LISTEN: 0.0.0.0:9000
     ORBWEB_JOIN: n1:7400,n2:7400,n3:7400
-    # With ORBWEB_PARTITION: majority, a new cluster waits for this many nodes.
-    ORBWEB_BOOTSTRAP_EXPECT: "3"
     # Clients need a subscription token for channels such as $orders. A compose file writes "$" as "$$".
     ORBWEB_TOKEN_PRIVATE_PREFIX: $$
     # These would let every user read and write every channel without a namespace.

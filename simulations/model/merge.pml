@@ -1,4 +1,4 @@
-/* A Promela model of when a table of values is discarded, with partition = "serve" and two nodes with disks. Either
+/* A Promela model of when a table of values is discarded, with two nodes with disks. After a recovery, either
    node may claim the slot alone, and may restart knowing only the commits from before its last change.
    Invariant: a table that would replace another one has all of its acknowledged writes.
 

@@ -102,10 +102,8 @@ impl Checker {
                 }
             }
             Operation::Write | Operation::ReadRegister => {
-                if has_single_faults || config.needs_majority {
-                    check_current(&seen.values, response)?;
-                    check_order(&mut seen.history, response)?;
-                }
+                check_current(&seen.values, response)?;
+                check_order(&mut seen.history, response)?;
                 record(&mut seen.values, numbers, now);
             }
         }

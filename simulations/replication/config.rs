@@ -36,9 +36,10 @@ pub(crate) enum Scenario {
     Moves,
     /// One node at a time crashes, pauses or is cut off. Every read must be current.
     SingleFaults,
-    /// All faults overlap, and the nodes agree on a majority. The register must be linearizable.
+    /// All faults overlap, and only a side with a quorum serves. The register must be linearizable.
     Majority,
-    /// All faults overlap, and each side of a partition may serve. No write may be lost.
+    /// All faults overlap, and each side of a partition may serve the list. No item may be lost, and the register
+    /// must be linearizable.
     SplitBrain,
 }
 

@@ -7,10 +7,7 @@ use orbweb_members::serving::{DegradedPolicy, Policy};
 use orbweb_primitives::ids::{Incarnation, NodeId, NodeName, Slot};
 use orbweb_primitives::membership::Votes;
 use orbweb_primitives::time::Millis;
-use orbweb_replication::{
-    IncomingPrepare, LocalReports, Message, MessageOf, Node, PartId, PullId, PulledPart,
-    Replicated, Replication, Route,
-};
+use orbweb_replication::{Message, MessageOf, Node, Replicated, Replication, Route};
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -103,9 +100,7 @@ impl Host {
 
     fn restore(&mut self, disk: &DiskImage, config: &Config, now: Millis) {
         self.node.disk.set_policy(config.disks.policy());
-        if config.needs_majority {
-            self.node.disk.require_synced_votes();
-        }
+        self.node.disk.require_synced_votes();
 
         self.replication.restore_votes(&disk.votes, now, &mut self.node);
         self.node.disk.rewrite_votes();
@@ -151,10 +146,6 @@ impl Host {
     }
 
     pub(crate) fn tick(&mut self, config: &Config, now: Millis) -> Output {
-        if self.replication.has_forgotten_earlier_members() {
-            self.gossip.quorum.forget_earlier_members();
-        }
-
         let cluster = self.gossip.observe(config, now);
         self.step(now, |replication, cx| {
             cx.node.app.waiting.retain(|_, requests| {
@@ -267,74 +258,16 @@ fn maintain_replicas(replication: &mut Replication<Server>, cx: &mut Cx<'_>) {
     }
 }
 
-/// Passes a message to its handler.
+/// Handles a message.
 pub(crate) fn dispatch(
     replication: &mut Replication<Server>,
     from: Incarnation,
     message: MessageOf<Server>,
     cx: &mut Cx<'_>,
 ) {
-    match message {
-        Message::Prepare { claim, attempt, slots, live_hash } => {
-            let prepare = IncomingPrepare { from, claim, attempt, ranges: &slots, live_hash };
-            let local = LocalReports {
-                reports: |_| Vec::new(),
-                dependents: BTreeSet::new(),
-                has_waiters: false,
-            };
-            replication.handle_prepare(prepare, local, cx);
-        }
-        Message::Promise(response) => replication.handle_promise(from, response, cx),
-        Message::Owned { slots, is_preferred_owner } => {
-            replication.handle_owned(from, &slots, is_preferred_owner, cx)
-        }
-        Message::Fenced(slots) => replication.handle_fenced(&slots, cx),
-
-        Message::Replicate(tails) => replication.handle_replicate(from, tails, |_, _| false, cx),
-        Message::Replicated(acks) => replication.handle_replicated(from, &acks, cx),
-        Message::Follow(requests) => replication.handle_follow(from, &requests, cx),
-        Message::Followed(acks) => replication.handle_followed(from, &acks, cx),
-        Message::CaughtUp => replication.handle_caught_up(from, cx),
-
-        Message::Pull { claim, pull, slots } => {
-            replication.handle_pull(from, PullId { claim, pull }, slots, cx)
-        }
-        Message::Pulled { claim, pull, number, parts, last } => {
-            replication.handle_pulled(
-                from,
-                PulledPart { id: PartId { pull, number }, claim, parts, last },
-                cx,
-            );
-        }
-        Message::PulledAck { pull, number } => {
-            replication.handle_pulled_ack(from, PartId { pull, number }, cx)
-        }
-
-        Message::Register { number, sets } => replication.handle_register(from, number, &sets, cx),
-        Message::Registered { number, rejected } => {
-            replication.handle_registered(from, number, &rejected, cx)
-        }
-        Message::Recall => replication.handle_recall(from, cx),
-        Message::Recalled { promises, is_voter, replica_sets } => {
-            replication.handle_recalled(from, &promises, &replica_sets, is_voter, cx)
-        }
-        Message::LeaseRequest { number, slots } => {
-            replication.handle_lease_request(from, number, &slots, cx)
-        }
-        Message::LeaseGrant { number, generation, rejected } => {
-            replication.handle_lease_grant(from, number, generation, &rejected, cx);
-        }
-
-        Message::OrphanReport(orphans) => replication.handle_orphan_report(from, &orphans, cx),
-        Message::OrphanAck(acks) => replication.handle_orphan_ack(from, &acks, cx),
-        Message::Handover { view_hash, held } => {
-            replication.handle_handover(from, view_hash, held, cx);
-            resume_all(replication, cx);
-        }
-
-        Message::Probe { lane, sent_at } => replication.handle_probe(from, lane, sent_at, cx),
-        Message::ProbeReply { lane, sent_at } => {
-            replication.handle_probe_reply(from, lane, sent_at, cx)
-        }
+    let is_handover = matches!(message, Message::Handover { .. });
+    replication.handle(from, message, &(), cx);
+    if is_handover {
+        resume_all(replication, cx);
     }
 }

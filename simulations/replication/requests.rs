@@ -113,7 +113,9 @@ fn read_list(slot: &mut Owned<'_>, request: Request, cx: &mut Cx<'_>) -> bool {
 }
 
 fn write(slot: &mut Owned<'_>, content: Content, request: Request, cx: &mut Cx<'_>) -> bool {
-    if slot.owner.may_miss_registered_data(cx.now) || !slot.owner.accepts_writes(slot.id, cx) {
+    if slot.owner.may_miss_registered_data(cx.node, cx.now)
+        || !slot.owner.accepts_writes(slot.id, cx)
+    {
         return false;
     }
 

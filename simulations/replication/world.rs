@@ -192,8 +192,7 @@ impl World {
     pub(crate) fn is_repaired(&self) -> bool {
         let is_settled = |host: &Host| {
             let (cluster, report) = (&host.node.cluster, host.replication.report(&host.node));
-            let has_members =
-                cluster.memberships.iter().flatten().all(|set| set.len() == self.config.nodes);
+            let has_members = cluster.memberships.iter().all(|set| set.len() == self.config.nodes);
             let owns_its_slots =
                 |slot| host.replication.slots.owns(slot) == host.node.is_preferred_owner(slot);
 
@@ -201,6 +200,7 @@ impl World {
                 && host.gossip.own.phase == Phase::Up
                 && self.hosts.iter().flatten().all(|other| cluster.view.contains(other.node.me))
                 && cluster.serving.is_allowed()
+                && cluster.has_quorum
                 && has_members
                 && (0..self.config.slots).map(Slot).all(owns_its_slots)
                 && report.is_fully_replicated()
@@ -416,10 +416,6 @@ impl World {
 
     fn check_votes(&mut self, node: usize, out: &Output) -> Result<()> {
         let host = self.hosts[node].as_ref().expect("it has just run");
-        if !self.config.needs_majority {
-            return Ok(());
-        }
-
         for Request { slot, .. } in out.writes() {
             self.votes.record_write(slot, host.replication.slots.promised(slot), self.now);
         }

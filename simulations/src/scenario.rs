@@ -67,6 +67,8 @@ pub(crate) enum Scenario {
     LateResume,
     /// Whole nodes: all replicas of a stream are away for so long that the others start a new one.
     LostStream,
+    /// Whole nodes: all replicas of a connected user's record, and of some quiet rooms, are away.
+    QuietRooms,
     /// Whole nodes: the sides of a partition change several times before it heals.
     ChangingSides,
     /// Whole nodes: a partition with two sides, and one node that reaches both.
@@ -137,7 +139,7 @@ impl Scenario {
     /// The scenarios that run one component of each node.
     pub(crate) const COMPONENT: [Self; 2] = [Self::Closings, Self::Bus];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE_NODE: [Self; 58] = [
+    pub(crate) const WHOLE_NODE: [Self; 59] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -164,6 +166,7 @@ impl Scenario {
         Self::Aftermath,
         Self::LateResume,
         Self::LostStream,
+        Self::QuietRooms,
         Self::ChangingSides,
         Self::Bridge,
         Self::Loss,
@@ -252,6 +255,7 @@ impl Scenario {
                 | Self::Aftermath
                 | Self::LateResume
                 | Self::LostStream
+                | Self::QuietRooms
                 | Self::ChangingSides
                 | Self::HeavyLoss
                 | Self::Standstill

@@ -3,7 +3,7 @@
 //!
 //! In reading order: `workload` generates operations, `commands` encodes them, and `client` sends them through `redis`.
 //! `recorder` stores and checks the histories. `transactions` has further clients, whose scripts and transactions use
-//! keys without a common hash tag. The `observer` decides which part of the histories must be linearizable.
+//! keys without a common hash tag. The `observer` decides which losses the histories may show.
 mod client;
 mod commands;
 mod observer;
@@ -135,12 +135,8 @@ impl ValueTester {
         node: usize,
         history: &Rc<RefCell<TransactionHistory>>,
     ) -> TransactionClient {
-        let (history, observer) = (history.clone(), self.observer.clone());
-        TransactionClient {
-            connection: NodeConnection::new(node, self.dialer.clone()),
-            history,
-            observer,
-        }
+        let history = history.clone();
+        TransactionClient { connection: NodeConnection::new(node, self.dialer.clone()), history }
     }
 
     fn client(&self, node: usize) -> ValueClient {
@@ -148,7 +144,6 @@ impl ValueTester {
             connection: NodeConnection::new(node, self.dialer.clone()),
             databases: self.load.series_databases.clone(),
             recorder: self.recorder.clone(),
-            observer: self.observer.clone(),
         }
     }
 }

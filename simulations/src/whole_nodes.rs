@@ -18,6 +18,7 @@ mod faults;
 mod foreign_nodes;
 pub(crate) mod frozen;
 mod network;
+mod operator;
 mod pause_switch;
 mod php_site;
 mod plan;

@@ -21,8 +21,7 @@ pub(crate) enum Scenario {
     /// survive. What was acknowledged before the last sync must do so even if one disk is lost.
     Blackouts,
     /// Processes use counters, locks and job queues under the faults of `crashes`, `storms`, `chaos` or `blackouts`.
-    /// With `crashes`, nodes are also partitioned, alone or in groups. While only one side serves, values must behave
-    /// like a single replica.
+    /// With `crashes`, nodes are also partitioned, alone or in groups. Values must behave like a single replica.
     Values,
 }
 
@@ -84,7 +83,5 @@ pub(crate) const REQUIRED_MARKS: &[&str] = &[
     "orphaned replica adopted",
     "published right after subscribing",
     "learner caught up",
-    "unclean failover",
     "user changed",
-    "values merged",
 ];

@@ -27,7 +27,6 @@ use orbweb_members::placement::Placement;
 use orbweb_members::serving::Serving;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::ids::{ClientId, Incarnation, Slot};
-use orbweb_protocol::message::OperationId;
 use orbweb_protocol::value::{ScriptJob, ScriptResult};
 use orbweb_slots::sessions::SessionSettings;
 use rand::rngs::StdRng;
@@ -202,8 +201,6 @@ pub(crate) struct World {
     promises: PromiseChecker,
     positions: PositionChecker,
     write_stamps: WriteStamps,
-    /// The element that each pop has removed when it was first executed.
-    logged_pops: BTreeMap<(Slot, OperationId), u64>,
     retention: RetentionChecker,
     /// The node whose response is being handled; `None` if a node responds to its own client.
     responder: Option<Incarnation>,
@@ -256,7 +253,6 @@ impl World {
             promises: PromiseChecker::default(),
             positions: PositionChecker::default(),
             write_stamps: WriteStamps::default(),
-            logged_pops: BTreeMap::new(),
             retention: RetentionChecker::default(),
             responder: None,
             dead: Vec::new(),

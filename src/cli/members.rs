@@ -40,12 +40,14 @@ pub(super) fn members(
         quorums.max_by_key(|quorum| quorum.members).filter(|quorum| quorum.members > 0)
     {
         let members = quorum.members;
-        match quorum.majority {
-            true => writeln!(out, "quorum: {} of {members} members are needed", members / 2 + 1)?,
-            false => writeln!(
+        let needed = members / 2 + 1;
+        match &quorum.casting_vote {
+            Some(holder) => writeln!(
                 out,
-                "quorum: `copies` nodes, or what `degraded` allows of {members} members"
+                "quorum: {needed} of {members} members are needed, or {} with {holder}, which has the casting vote",
+                members / 2
             )?,
+            None => writeln!(out, "quorum: {needed} of {members} members are needed")?,
         }
     }
     for warning in findings(&nodes).iter().filter(|it| it.rule == "no_quorum") {

@@ -15,7 +15,6 @@ use crate::cli::CommandResult;
 use orbweb_api::problems::format_slots;
 use orbweb_api::{
     GiveUpValuesResult, MissingMember, MissingSlots, NodeReport, NodeState, RecoverResult,
-    ServingState,
 };
 use orbweb_config::ProcessEnv;
 
@@ -46,7 +45,7 @@ pub(super) fn recover(
             out,
             "no node waits for a quorum; nothing was changed. `orbweb status` shows other problems"
         )?;
-        let serves = nodes.iter().any(|node| node.serving != ServingState::No);
+        let serves = nodes.iter().any(NodeReport::serves_values);
         return Ok(if serves { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
     explain(&nodes, out)?;
@@ -106,7 +105,7 @@ fn resume(client: &ApiClient) -> anyhow::Result<MissingSlots> {
     while started_at.elapsed() < RESUME_TIMEOUT {
         let nodes = fetch_nodes(client)?;
         let serves = |it: &NodeReport| {
-            it.state == NodeState::Up && it.serving != ServingState::No && it.slots_claiming == 0
+            it.state == NodeState::Up && it.serves_values() && it.slots_claiming == 0
         };
         let missing = nodes
             .iter()

@@ -243,11 +243,12 @@ fn standalone_cluster_state(id: &NodeId, config: &Config) -> ClusterState {
         serving,
         names: [(id.incarnation, id.name.clone())].into(),
         zones: Zones::default(),
-        memberships: None,
+        memberships: Default::default(),
+        has_quorum: true,
+        with_disk: Default::default(),
         is_minority: false,
         protocol_version: PROTOCOL_MAX,
         absent: Vec::new(),
         is_discovering: false,
-        earlier_members: Vec::new(),
     }
 }

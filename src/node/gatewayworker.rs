@@ -357,7 +357,7 @@ fn cluster_of(snapshot: &Snapshot) -> Cluster {
         dead: snapshot.dead.iter().map(|node| node.incarnation).collect(),
         names: snapshot.members.iter().map(|it| (it.id.incarnation, it.id.name.clone())).collect(),
         gateways: reachable.map(|(member, gateway)| (gateway, member.id.incarnation)).collect(),
-        in_minority: !snapshot.quorum.has_majority(),
+        in_minority: !snapshot.quorum.satisfies_partition(),
         joined: is_up || (snapshot.members.len() > 1 && !snapshot.is_incomplete()),
     }
 }

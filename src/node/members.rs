@@ -8,6 +8,7 @@ use tokio::sync::{mpsc, watch};
 use crate::node::maintenance::persistence::member_names;
 use orbweb_api::cluster_query::ForgetResponse;
 use orbweb_api::{MissingMember, QuorumReport};
+use orbweb_members::names;
 use orbweb_members::serving::{Decision, WaitReason};
 use orbweb_membership::absent::Absence;
 use orbweb_membership::{Command, MemberState, SeedSettings, Snapshot};
@@ -32,7 +33,7 @@ impl MembershipControl {
         let counted = counted(&snapshot);
         let mut live: BTreeSet<_> =
             snapshot.members.iter().map(|it| NameHash::of(&it.id.name)).collect();
-        if !quorum.is_blocked {
+        if !quorum.is_blocked && !quorum.lacks_voters {
             live.extend(snapshot.members.iter().filter_map(|it| it.metadata.quorum.former_name));
         }
         let missing = counted.iter().filter(|(id, _)| !live.contains(id)).map(|(id, name)| {
@@ -46,22 +47,28 @@ impl MembershipControl {
 
         let is_recovering =
             snapshot.me().is_some_and(|me| me.metadata.state == MemberState::Recovering);
-        let expected = if quorum.needs_majority {
-            self.seed_settings.borrow().bootstrap_expect()
-        } else {
-            None
-        };
+        let expected = self.seed_settings.borrow().bootstrap_expect();
         let lacks_nodes =
             expected.filter(|it| !quorum.members.are_agreed && snapshot.members.len() < *it);
         // A recovery wouldn't help a node that `degraded` keeps from serving.
-        let lacks_members =
-            quorum.is_blocked && quorum.decision != Decision::Wait(WaitReason::TooFewReplicas);
+        let is_refusing = quorum.decision == Decision::Wait(WaitReason::TooFewReplicas);
+        let lacks_members = quorum.lacks_voters || quorum.is_blocked && !is_refusing;
+        let has_joined = snapshot.view.contains(snapshot.me.incarnation);
+        let lacks_seeds =
+            has_joined && !quorum.members.are_agreed && !snapshot.missing_seeds.is_empty();
 
         let names = MissingMember::join(&missing);
         let waits = match lacks_nodes {
+            _ if lacks_members && missing.is_empty() => {
+                Some("waits for a quorum: too many members have lost their disks".to_owned())
+            }
             _ if lacks_members => Some(format!("waits for a quorum: it is missing {names}")),
             Some(expected) => Some(format!(
                 "remembers no cluster, and waits for the {expected} nodes of `bootstrap_expect`"
+            )),
+            None if lacks_seeds => Some(format!(
+                "remembers no cluster, and waits for the seeds {}",
+                snapshot.missing_seeds.join(", ")
             )),
             None => is_recovering.then(|| format!("waits for {names}, whose data may be newer")),
         };
@@ -71,12 +78,14 @@ impl MembershipControl {
             members: counted.len() as u32,
             counted: counted.contains_key(&NameHash::of(&snapshot.me.name)),
             missing,
-            blocked: lacks_members || lacks_nodes.is_some(),
+            casting_vote: casting_vote(&snapshot),
+            lacks_quorum: !quorum.has_quorum,
+            blocked: lacks_members || lacks_seeds || lacks_nodes.is_some(),
             waits,
         }
     }
 
-    /// Stops reporting and dialing a node that won't return. Only a node that serves also stops counting it: the others
+    /// Stops reporting and dialing a node that won't return. Only a node with a quorum also stops counting it: the others
     /// may be a minority.
     pub(super) async fn forget(&self, name: NodeName) -> ForgetResponse {
         let snapshot = self.snapshots.borrow().clone();
@@ -103,6 +112,14 @@ impl MembershipControl {
         tracing::warn!(target: LOG_TARGET, members = names.join(", "), "cluster.recovered");
         let _stopped = self.commands.send(Command::Recover).await;
     }
+}
+
+/// The member that decides an even split, if this node knows its name.
+fn casting_vote(snapshot: &Snapshot) -> Option<NodeName> {
+    let holder = names::casting_vote(snapshot.quorum.members.sets.first()?)?;
+    let live = snapshot.members.iter().map(|member| &member.id.name);
+    let mut known = live.chain(snapshot.absent.keys()).chain(&snapshot.quorum.unseen);
+    known.find(|name| NameHash::of(name) == holder).cloned()
 }
 
 /// The members that a node's quorums count, with their names if it knows them.

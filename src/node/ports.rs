@@ -228,6 +228,7 @@ async fn open_when_possible(
 fn can_forward(report: &NodeReport, cluster_state: &ClusterState) -> bool {
     let owners = cluster_state.view.len();
     cluster_state.serving.is_allowed()
+        && cluster_state.has_quorum
         && cluster_state.copies > 1
         && (1..=report.links as usize).contains(&owners)
 }

@@ -68,7 +68,7 @@ async def nodes(*each: str, all_have: tuple[str, ...] = (), start: bool = True) 
         await ends_healthy(c[0])
 
         async def is_clear() -> bool:
-            assert not +await in_metric(c[0])
+            assert set(+await in_metric(c[0])) <= ({"two_members"} if len(c.running) == 2 else set())
             return True
 
         await eventually(is_clear, LOSS_TTL_S, poll=0.5)
@@ -89,9 +89,10 @@ async def unresponsive(operator: Operator) -> None:
 async def missing_nodes_and_not_serving(operator: Operator) -> None:
     async with nodes("", "", all_have=("degraded=refuse",)) as c:
         await ends_healthy(c[0])
-        c[1].kill()
-        await operator.sees(c[0], "n2 disappeared without leaving the cluster: restart it", "start the missing nodes")
-        await c[1].start()
+        # n2 has the casting vote.
+        c[0].kill()
+        await operator.sees(c[1], "n1 disappeared without leaving the cluster: restart it", "start the missing nodes")
+        await c[0].start()
 
 
 async def standalone_degraded_and_under_replicated(operator: Operator) -> None:
@@ -107,17 +108,21 @@ async def standalone_degraded_and_under_replicated(operator: Operator) -> None:
 
 
 async def orphaned_replicas(operator: Operator) -> None:
-    async with nodes("", "", start=False) as c:
-        await c[0].start()
+    async with nodes("", "", "", all_have=("partition=majority",)) as c:
         for number in range(20):
             await c[0].call("value_set", key=f"key:{number}", value="value")
-        c[0].terminate()
-        await c[0].exit_code()
-        for node in c:
-            node.args += setting("partition=majority", "bootstrap_expect=3")
-            node.launch()
-        await operator.sees(c[0], "don't stop this node until that data is replicated", "`orbweb recover`")
-        await c.add(args=c[1].args)
+        await ends_healthy(c[0])
+        for node in c.nodes[1:]:
+            node.kill()
+        c.node().launch()
+        await operator.sees(c[0], "don't stop this node until that data is replicated", "there is no quorum without")
+        await asyncio.gather(c[1].start(), c[2].start())
+
+
+async def two_members(operator: Operator) -> None:
+    async with nodes("", "") as c:
+        await operator.sees(c[0], "without a witness, values wait if the machine of")
+        await c.add(args=[*c[0].args, *setting("weight=0")])
 
 
 async def full_disk(operator: Operator, sync: str, advice: str) -> None:
@@ -205,12 +210,9 @@ async def large_database(operator: Operator) -> None:
 
 
 async def bootstrap_expect(operator: Operator) -> None:
-    async with nodes("", "", "bootstrap_expect=1", all_have=("partition=majority",)) as c:
-        await operator.sees(c[0], "is missing or too low on n1, n2, n3", "set `bootstrap_expect = 3`")
-        code, said = await run(c[0], "config", "check", *setting("partition=majority", f"secret_file={c.secret}"))
-        assert code == 0 and "`bootstrap_expect` isn't set" in said, said
-        for node in c:
-            await restart(node, "bootstrap_expect=3")
+    async with nodes("", "", "bootstrap_expect=1") as c:
+        await operator.sees(c[0], "is too low on n3", "set `bootstrap_expect = 3`")
+        await restart(c[2], "bootstrap_expect=3")
 
 
 async def certificates_after_a_move_to_an_own_ca(operator: Operator) -> None:
@@ -457,6 +459,7 @@ CASES = [
     case(cross_slot, "cross_slot"),
     case(large_database, "large_database"),
     case(bootstrap_expect, "bootstrap_expect"),
+    case(two_members, "two_members"),
     case(certificates_after_a_move_to_an_own_ca, "certificates"),
     case(liveness_connections, "liveness_connections"),
     case(clock_skew, "clock_skew"),

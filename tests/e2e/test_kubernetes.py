@@ -258,16 +258,16 @@ def test_port_numbers_are_unique() -> None:
 
 
 @needs_helm
-def test_a_new_cluster_with_a_majority_quorum_expects_its_pods() -> None:
-    def expected(**values: object) -> str:
-        made = helm("template", "shop", str(CHART), values={"config": 'partition = "majority"', **values})
-        (pod,) = only(list(yaml.safe_load_all(made)), "StatefulSet")["spec"]["template"]["spec"]["containers"]
-        return next(it["value"] for it in pod["env"] if it["name"] == "ORBWEB_BOOTSTRAP_EXPECT")
+def test_a_new_cluster_expects_its_pods_and_scaling_restarts_none() -> None:
+    def render(**values: object) -> tuple[str, dict[str, Any]]:
+        objects = list(yaml.safe_load_all(helm("template", "shop", str(CHART), values=values)))
+        return only(objects, "ConfigMap")["data"]["bootstrap-expect"], only(objects, "StatefulSet")["spec"]["template"]
 
-    assert expected() == expected(replicas=5) == expected(config="", replicas=2) == "3"
-    assert expected(replicas=5, bootstrapExpect=5) == "5"
-    with pytest.raises(AssertionError, match=r"bootstrapExpect \(3\) must not exceed replicas \(2\)"):
-        expected(replicas=2)
+    expected, pod = render()
+    assert expected == "3"
+    assert render(replicas=5) == ("5", pod)
+    assert render(replicas=5, bootstrapExpect=3) == ("3", pod)
+    assert render(replicas=1, bootstrapExpect=3) == ("1", pod)
 
 
 def test_the_manual_names_each_public_path() -> None:

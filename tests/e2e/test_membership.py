@@ -203,20 +203,23 @@ async def test_without_replication_an_inbox_of_a_killed_owner_restarts_and_repor
             await server.publish(PublishRequest(channel=inbox, data="before"))
             await alice.events.next("publication", channel=inbox, data="before")
             c[2].kill()
+
+            async def publish(data):
+                try:
+                    return await server.publish(PublishRequest(channel=inbox, data=data))
+                except CentApiResponseError as error:
+                    assert error.code == 100, error
+
+            # Until a new stream replaces it, the old one may return with its node.
+            await eventually(lambda: publish("after"), what="a publish after the owner changed")
             # The connection never failed. The node closes it, because it can't report the gap on an open connection.
             await alice.events.next("connecting", code=3010)
             await alice.events.next("subscribed", channel=inbox, was_recovering=True, recovered=False)
 
-            async def published():
-                try:
-                    return await server.publish(PublishRequest(channel=inbox, data="after"))
-                except CentApiResponseError as error:
-                    assert error.code == 100, error
-
-            await eventually(published, what="a publish after the owner changed")
-            await alice.events.next("publication", channel=inbox, data="after")
+            await publish("later")
+            await alice.events.next("publication", channel=inbox, data="later")
             got = [event["data"] for event in alice.events.seen("publication", channel=inbox)]
-            assert got == ["before", "after"]
+            assert got == ["before", "after", "later"]
 
 
 async def test_presence_is_restored_after_its_owner_is_killed(sdk):

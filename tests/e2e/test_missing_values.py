@@ -75,15 +75,15 @@ async def test_slots_wait_for_their_replicas_until_these_return_or_are_abandoned
 
 
 async def test_a_backup_replaces_the_values_of_lost_replicas(tmp_path: pathlib.Path) -> None:
-    async with redis_cluster(5, peers=True, more=SHARDED + "slots = 256", args=("--set", "values.replica_wait=5s")) as c:
+    async with redis_cluster(5, peers=True, more=SHARDED + "slots = 256") as c:
 
         async def all_written() -> bool:
             return await send(c[0], [("SET", key, key) for key in KEYS]) == ["OK"] * len(KEYS)
 
         async def has_resumed() -> bool:
-            states = ("owned", "values_waiting", "values_abandoned")
-            owned, waiting, abandoned = [sum([await it.counter(f"orbweb_slot_{state}") for it in c.running]) for state in states]
-            return owned == 256 and not waiting and abandoned > 0
+            await run(c[0], "give-up-values")
+            [size] = await send(c[0], [("DBSIZE",)])
+            return not is_refusal(size)
 
         await eventually(all_written)
         await backup.run("backup", tmp_path / "backup", c[0])
@@ -107,9 +107,13 @@ async def test_users_without_replicas_are_kept_out_only_if_the_cluster_has_revok
             await eventually(lambda: outcomes_are(c[0], {None}), what="all users get in")
             return
 
-        while not any([await node.counter("orbweb_slot_values_abandoned") for node in c.nodes[:3]]):
-            assert None not in await outcomes(c[0])
-        await eventually(lambda: outcomes_are(c[0], {109, 3500}), what="SDKs are asked for new tokens")
+        async def asks_for_new_tokens() -> bool:
+            codes = await outcomes(c[0])
+            if None in codes:
+                pytest.fail("a revoked token has got in")
+            return codes == {109, 3500}
+
+        await eventually(asks_for_new_tokens)
 
         async def all_get_in_with_new_tokens() -> bool:
             return await outcomes(c[0], iat=int(time.time())) == {None}
@@ -120,12 +124,12 @@ async def test_users_without_replicas_are_kept_out_only_if_the_cluster_has_revok
 
 
 async def test_older_tokens_can_be_accepted_again_after_the_replicas_have_restarted_empty() -> None:
-    async with redis_cluster(3, peers=True) as c:
+    async with redis_cluster(3, on_disk=False, peers=True) as c:
         await c.wait_healthy()
         await c[0].call("invalidate_user_tokens", user="revoked")
         for node in c.nodes[1:]:
             node.kill()
-        await asyncio.gather(*(node.wipe().start() for node in c.nodes[1:]))
+        await asyncio.gather(*(node.start() for node in c.nodes[1:]))
         await c.wait_healthy()
         await eventually(lambda: outcomes_are(c[0], {None, 109}), what="tokens without `iat` are refused")
 

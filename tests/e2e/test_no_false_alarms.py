@@ -89,10 +89,10 @@ async def test_bad_traffic_is_only_info(tmp_path: pathlib.Path) -> None:
         await eventually(is_only_info, poll=0.2)
 
 
-async def test_a_node_is_added_and_removed_with_reloads() -> None:
+async def test_a_node_is_added_without_a_reload_and_a_seed_is_removed_with_one() -> None:
     def config(members: list[Node]) -> str:
         seeds = json.dumps([node.mesh_address for node in members])
-        return settings.config(f'partition = "majority"\nbootstrap_expect = {len(members)}\njoin = {seeds}')
+        return settings.config(f"join = {seeds}")
 
     async with cluster(0, args=SMALL) as c:
         *old, new = [c.node(join=[]) for _ in range(4)]
@@ -103,9 +103,6 @@ async def test_a_node_is_added_and_removed_with_reloads() -> None:
         await ends_healthy(c[0])
 
         await new.start()
-        await advises(new, "set `bootstrap_expect = 4`, and reload")
-        for node in c:
-            await reload(node, config(c.nodes))
         await ends_healthy(new)
 
         # A seed that has never answered is reported at once.

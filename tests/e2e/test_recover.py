@@ -146,16 +146,8 @@ async def test_a_new_cluster_has_too_few_nodes(remedy: str) -> None:
         await ends_healthy(c[0])
 
 
-@pytest.mark.parametrize(
-    ("settings", "symptom"),
-    [
-        (("partition=majority", "bootstrap_expect=5"), "are unavailable and waiting for"),
-        (("values.replica_wait=5s",), "resumed without the latest values"),
-    ],
-    ids=["majority", "serve"],
-)
-async def test_all_replicas_of_some_slots_are_lost(settings: tuple[str, ...], symptom: str) -> None:
-    async with with_values(5, *settings) as c:
+async def test_all_replicas_of_some_slots_are_lost() -> None:
+    async with with_values(5) as c:
         await ends_healthy(c[0])
         for node in c.nodes[3:]:
             node.pause()
@@ -167,7 +159,7 @@ async def test_all_replicas_of_some_slots_are_lost(settings: tuple[str, ...], sy
             return sum((await c.slots()).values()) == 256
 
         await eventually(has_claimed)
-        await follow(c[0], symptom)
+        await follow(c[0], "are unavailable and waiting for")
         for name in ("n4", "n5"):
             assert (await run(c[0], "forget", name))[0] == 0
         await ends_healthy(c[0])
@@ -183,7 +175,7 @@ async def test_nodes_with_disks_start_again_in_any_order(fault: str) -> None:
         for node in c:
             node.kill() if fault == "kill" else await stop(node)
         c[0].launch()
-        await advises(c[0], "there is no quorum without", "start them under these names")
+        await advises(c[0], "there is no quorum without", "start them with their data")
         await start(c[2])
         assert await kept(c[0]) == len(KEYS)
         await start(c[1])
@@ -309,13 +301,21 @@ async def test_a_merge_after_a_recovery_keeps_the_writes_of_both_sides_and_count
         assert {(await c[0].call("value_get", key=key))["value"] for key in KEYS[1:]} == {"later"}
 
 
-async def test_a_cache_resumes_on_the_one_node_that_returns_after_a_power_loss() -> None:
-    async with with_values(2, 'values.caches=["0:page:"]', disks=True) as c:
-        await stop(*c)
-        await start(*c)
-        assert await kept(c[0]) == len(KEYS)
-        for node in c:
-            node.kill()
+@pytest.mark.parametrize("has_witness", [False, True])
+async def test_the_machine_with_the_casting_vote_dies(has_witness: bool) -> None:
+    async with with_values(2, disks=True, peers=True) as c:
+        await ends_healthy(c[0])
+        said = (await run(c[0], "members"))[1]
+        [name] = re.findall(r"with (\w+), which has the casting vote", said)
+        other, holder = sorted(c, key=lambda node: node.name == name)
+        if has_witness:
+            witness = await c.add(args=[*other.args, *setting(f"data_dir={c.directory}/witness", "weight=0")])
+            await eventually(lambda: all_count(c, "2 of 3 members"))
+            assert (await c.slots())[witness.name] == 0
 
-        c[0].launch()
-        await eventually(lambda: c[0].call("value_set", key="page:1", value="html"))
+        holder.kill()
+        await eventually(lambda: other.call("send", users=["ann"], data="hello"))
+        if not has_witness:
+            assert "error" in await other.post("value_get", key=KEYS[0])
+            await follow(other, "there is no quorum without")
+        assert await kept(other) == len(KEYS)

@@ -11,11 +11,11 @@ async def client_after(node: Node, *commands: list[str]) -> RedisClient:
 
 
 async def test_subscribers_hear_of_each_master_that_stops_or_fails() -> None:
-    async with redis_cluster(3) as c:
+    async with redis_cluster(4) as c:
         asker = await client_after(c[0], ["SENTINEL", "get-master-addr-by-name", "mymaster"])
 
         async def knows_its_peers() -> bool:
-            return len(await asker("SENTINEL", "sentinels", "mymaster")) == 2
+            return len(await asker("SENTINEL", "sentinels", "mymaster")) == 3
 
         await eventually(knows_its_peers)
         jedis = await client_after(c[0], ["SUBSCRIBE", "+switch-master"])

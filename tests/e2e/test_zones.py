@@ -13,7 +13,8 @@ async def run(node: Node, *command: str) -> tuple[int, str]:
 
 async def test_a_lost_zone_is_reported_until_its_nodes_are_replaced_or_forgotten() -> None:
     async with cluster(0) as c:
-        for zone in "aabb":
+        # The zone that stays has n4, and so the casting vote.
+        for zone in "abba":
             await c.add(args=("--set", f"zone={zone}"))
         await c.wait_healthy()
         queried = c[0]
@@ -22,19 +23,19 @@ async def test_a_lost_zone_is_reported_until_its_nodes_are_replaced_or_forgotten
             _, status = await run(queried, "status")
             return all(text in status for text in texts) and without not in status
 
-        assert await status_has("zone a: n1, n2", "zone b: n3, n4", without="in zone")
+        assert await status_has("zone a: n1, n4", "zone b: n2, n3", without="in zone")
         code, output = await run(queried, "forget", "n3")
         assert code == 1 and "n3 is running" in output, output
 
         c[2].kill()
-        c[3].kill()
-        await eventually(lambda: status_has("orbweb forget n3", "orbweb forget n4", "are in zone a"))
+        c[1].kill()
+        await eventually(lambda: status_has("orbweb forget n3", "orbweb forget n2", "are in zone a"))
         assert "FAIL   zones" in (await run(queried, "doctor"))[1]
 
         await eventually(lambda: all(node.log.count("member.lost") >= 2 for node in c.running))
         code, output = await run(queried, "forget", "n3")
-        assert code == 0 and "n3 was forgotten by n1, n2" in output, output
-        await eventually(lambda: status_has("orbweb forget n4", without="orbweb forget n3"))
+        assert code == 0 and "n3 was forgotten by n1, n4" in output, output
+        await eventually(lambda: status_has("orbweb forget n2", without="orbweb forget n3"))
         code, output = await run(queried, "forget", "n9")
         assert code == 1 and "no node is missing n9" in output, output
 

@@ -27,6 +27,8 @@ metadata:
     app.kubernetes.io/name: orbweb
     app.kubernetes.io/version: 0.8.0
 data:
+  # A new cluster waits for this many pods. It isn't in their template, because scaling would then restart all of them.
+  bootstrap-expect: "3"
   orbweb.toml: |
     [token]
     private_prefix = "$"       # clients need a subscription token for channels such as $orders
@@ -107,7 +109,7 @@ spec:
         app.kubernetes.io/version: 0.8.0
       annotations:
         # The chart makes another text of other values, so that a change of the configuration restarts the nodes.
-        checksum/values: 5a87500e80014b1da7f58edf86c99ab3ee4bd9ee219d4b698c1afaf8da222ee2
+        checksum/values: 7957c69170bccac6731ffe88d54c1d3260a201bfc12f6575caffc31a276744f9
     spec:
       # Longer than `drain_timeout` (30 s), in which a node hands over what it owns. No preStop hook is needed:
       # for `drain_notice` (3 s), a node that was told to stop goes on taking clients, until all know of it.
@@ -158,12 +160,11 @@ spec:
               value: "0.0.0.0:8000"
             - name: ORBWEB_MESH_LISTEN
               value: "0.0.0.0:7400"
-            # The service's name stands for all pods that there are. The first one finds only itself, and begins
-            # the cluster. With `partition = "majority"`, it waits for ORBWEB_BOOTSTRAP_EXPECT pods.
+            # The service's name stands for all pods that there are. So it doesn't say how many there will be.
             - name: ORBWEB_JOIN
               value: orbweb-peers
             - name: ORBWEB_BOOTSTRAP_EXPECT
-              value: "3"
+              valueFrom: { configMapKeyRef: { name: orbweb, key: bootstrap-expect } }
             - name: ORBWEB_CONFIG
               value: /etc/orbweb/orbweb.toml
             - name: ORBWEB_DATA_DIR

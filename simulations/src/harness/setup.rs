@@ -188,14 +188,8 @@ impl Setup {
     /// Gives each node a Redis port, on which values are linearizable under all faults. The run spends little on
     /// channels, and on the fences that a conversion writes to each slot.
     pub(crate) fn with_redis_port(self) -> Self {
-        Self {
-            redis_port: true,
-            partition: Partition::Majority,
-            slots: 32,
-            publish_interval_ms: 500,
-            ..self
-        }
-        .resized(None, Some(5))
+        Self { redis_port: true, slots: 32, publish_interval_ms: 500, ..self }
+            .resized(None, Some(5))
     }
 
     /// Gives each node a disk.

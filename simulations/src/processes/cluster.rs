@@ -56,7 +56,7 @@ impl ProcessCluster {
         let setup = setup::generate(seed, arguments.partition());
         let values = ValueTester::new(&setup, seed, VALUE_LOAD, Rc::new(dial_redis));
         Ok(Self {
-            hosts: Hosts::create(setup.nodes, values.observer.clone()).await?,
+            hosts: Hosts::create(setup.nodes).await?,
             endpoints: TcpEndpoints::new(setup.nodes),
             history: history::SharedHistory::default(),
             ephemeral_log: SharedEphemeralLog::default(),
@@ -123,7 +123,6 @@ impl ProcessCluster {
 
     /// Pauses a node with SIGSTOP.
     pub(super) fn pause(&self, node: usize) -> anyhow::Result<()> {
-        self.values.observer.borrow_mut().observe_pause(node, now_us());
         self.node(node)?.pause()
     }
 

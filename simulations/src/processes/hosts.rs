@@ -1,10 +1,8 @@
 //! One host for each node: a network namespace with one address, attached to a bridge that this process is on, too.
 //! `nft` drops traffic between nodes on the receiving host. Clients run in this process, and can always reach every
 //! node.
-use std::cell::RefCell;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Stdio;
-use std::rc::Rc;
 
 use anyhow::{Context as _, ensure};
 use tokio::io::AsyncWriteExt as _;
@@ -12,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 
 use crate::harness::conditions::{Conditions, DirectedLink, Direction};
-use crate::value_clients::{Dialing, FaultObserver, Stream, now_us};
+use crate::value_clients::{Dialing, Stream};
 
 const CLIENT_PORT: u16 = 8_000;
 const MESH_PORT: u16 = 7_400;
@@ -24,15 +22,11 @@ const OWN_LAST_OCTET: u8 = 254;
 pub(super) struct Hosts {
     count: usize,
     conditions: Conditions,
-    observer: Rc<RefCell<FaultObserver>>,
 }
 
 impl Hosts {
     /// Creates the hosts. This process must be in its own, still empty network namespace.
-    pub(super) async fn create(
-        count: usize,
-        observer: Rc<RefCell<FaultObserver>>,
-    ) -> anyhow::Result<Self> {
+    pub(super) async fn create(count: usize) -> anyhow::Result<Self> {
         // Namespace names are files. This mount makes them private to the run.
         run("mkdir -p /run/netns").await?;
         run("mount -t tmpfs chaos /run/netns").await?;
@@ -49,7 +43,7 @@ impl Hosts {
             run(&format!("ip -n {host} link set eth0 up")).await?;
             run(&format!("ip -n {host} link set lo up")).await?;
         }
-        Ok(Self { count, conditions: Conditions::default(), observer })
+        Ok(Self { count, conditions: Conditions::default() })
     }
 
     /// Partitions a set of nodes from the rest.
@@ -81,7 +75,6 @@ impl Hosts {
     }
 
     async fn apply(&self) -> anyhow::Result<()> {
-        self.observer.borrow_mut().observe_network(&self.conditions, now_us());
         for node in 0..self.count {
             let rules = self.rules(node);
             let mut nft = Command::new("ip")

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::commands;
 use super::recorder::Recorder;
 use crate::harness::setup::node_name;
-use crate::value_clients::observer::{FaultObserver, now_us};
+use crate::value_clients::observer::now_us;
 use crate::value_clients::redis::{Dialer, RedisClient};
 use simulator::linearizable::{Completion, Operation};
 
@@ -67,7 +67,6 @@ pub(super) struct ValueClient {
     /// The histories take turns among these.
     pub(super) databases: Range<u8>,
     pub(super) recorder: Rc<RefCell<Recorder>>,
-    pub(super) observer: Rc<RefCell<FaultObserver>>,
 }
 
 impl ValueClient {
@@ -125,9 +124,6 @@ impl ValueClient {
             None => Completion::Unknown,
         };
         let is_acknowledged = matches!(completion, Completion::Ok(..));
-        if is_acknowledged {
-            self.observer.borrow_mut().observe_ack(node);
-        }
         self.recorder.borrow_mut().complete(history, call, completion);
         Ok(is_acknowledged)
     }

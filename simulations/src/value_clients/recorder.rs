@@ -93,14 +93,14 @@ impl Recorder {
         history.calls.complete(call, completion);
     }
 
-    /// Checks the part of each history that the observer requires, and clears all histories. Prints the first one that
+    /// Checks each history, with the losses that the observer allows, and clears all histories. Prints the first one that
     /// fails.
     pub(super) fn check_round(&mut self, observer: &FaultObserver) -> anyhow::Result<ValueCounts> {
         self.current_by_series.clear();
         let mut counts = ValueCounts::default();
         for (number, history) in mem::take(&mut self.histories) {
             let title = format!("history {{h{number}}} of {:?}", history.workload);
-            let required = observer.linearizable_prefix(&history.calls);
+            let required = observer.with_losses(&history.calls);
             let decision = required.check();
             if decision.is_err() {
                 println!("{title}, in microseconds:\n{history}{observer:?}");

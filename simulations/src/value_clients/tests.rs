@@ -1,11 +1,9 @@
 //! Tests that recorded histories pass or fail depending on the observed faults.
-use orbweb_config::Partition;
 use orbweb_redis::resp::Resp;
 
 use super::commands::decode;
 use super::recorder::{CALLS_MAX, UNKNOWN_WRITES_MAX};
 use super::{FaultObserver, Recorder, Setup, ValueCounts, Workload};
-use crate::harness::conditions::{Conditions, Direction};
 use simulator::linearizable::{Completion, Operation};
 
 /// A time between the two increments of [`run_counter`].
@@ -14,23 +12,12 @@ const REFUSAL: Resp = Resp::static_error("TRYAGAIN the node doesn't serve");
 const UNKNOWN: Resp = Resp::static_error("ERR the outcome is unknown");
 
 /// An observer for five nodes with a replication factor of 2.
-fn observer(partition: Partition) -> FaultObserver {
-    FaultObserver::new(&Setup { copies: 2, partition, ..Setup::generate(1) })
-}
-
-fn after_partition(partition: Partition, side: &[usize]) -> FaultObserver {
-    let (mut observer, mut conditions) = (observer(partition), Conditions::default());
-    conditions.partition(side, 5, Direction::Both);
-    observer.observe_network(&conditions, FAULT_AT);
-    observer
+fn observer() -> FaultObserver {
+    FaultObserver::new(&Setup { copies: 2, ..Setup::generate(1) })
 }
 
 /// Node 0 adds 1 to a counter and gets 1. Then it adds 1 again and gets `second`. Then it reads `last`.
-fn run_counter(
-    mut observer: FaultObserver,
-    second: Resp,
-    last: &str,
-) -> anyhow::Result<ValueCounts> {
+fn run_counter(observer: FaultObserver, second: Resp, last: &str) -> anyhow::Result<ValueCounts> {
     let mut recorder = Recorder::default();
     let series = recorder.add_series(Workload::Counter);
     for (at, operation, reply) in [
@@ -43,7 +30,6 @@ fn run_counter(
         let call = recorder.invoke(history, 0, at, operation);
         recorder.complete(history, call, completion);
     }
-    observer.observe_ack(0);
     recorder.check_round(&observer)
 }
 
@@ -53,15 +39,15 @@ fn allows_a_lost_write(observer: FaultObserver) -> bool {
 
 #[test]
 fn a_non_linearizable_history_fails() {
-    let counts = run_counter(observer(Partition::Majority), Resp::Integer(2), "2").unwrap();
+    let counts = run_counter(observer(), Resp::Integer(2), "2").unwrap();
     assert!(counts.to_string().starts_with("3 of 3 "), "{counts}");
-    let error = run_counter(observer(Partition::Majority), Resp::Integer(2), "1").unwrap_err();
+    let error = run_counter(observer(), Resp::Integer(2), "1").unwrap_err();
     assert!(format!("{error:#}").contains("not linearizable"), "{error:#}");
 }
 
 #[test]
 fn a_refused_write_must_not_be_visible_but_an_unknown_one_may_be() {
-    let passes = |reply, last| run_counter(observer(Partition::Majority), reply, last).is_ok();
+    let passes = |reply, last| run_counter(observer(), reply, last).is_ok();
     assert!(passes(REFUSAL, "1") && !passes(REFUSAL, "2"));
     assert!(passes(UNKNOWN, "1") && passes(UNKNOWN, "2") && !passes(UNKNOWN, "3"));
 }
@@ -78,17 +64,9 @@ fn a_transaction_is_refused_only_as_a_whole() {
 }
 
 #[test]
-fn a_partition_allows_lost_writes_only_in_serve_mode_and_if_a_side_may_fork() {
-    assert!(allows_a_lost_write(after_partition(Partition::Serve, &[0, 1])));
-    assert!(!allows_a_lost_write(after_partition(Partition::Majority, &[0, 1])));
-    assert!(!allows_a_lost_write(after_partition(Partition::Serve, &[0])));
-    assert!(!allows_a_lost_write(after_partition(Partition::Serve, &[4])));
-}
-
-#[test]
 fn values_may_be_lost_only_when_kills_reach_the_replication_factor() {
     let after_kills = |killed: &[usize]| {
-        let mut observer = observer(Partition::Majority);
+        let mut observer = observer();
         for node in killed.iter() {
             observer.observe_kill(*node, FAULT_AT);
         }
@@ -101,7 +79,7 @@ fn values_may_be_lost_only_when_kills_reach_the_replication_factor() {
 #[test]
 fn a_run_fails_unless_each_workload_has_an_acknowledged_write() {
     assert!(ValueCounts::default().check_coverage().is_err());
-    let counts = run_counter(observer(Partition::Majority), Resp::Integer(2), "2").unwrap();
+    let counts = run_counter(observer(), Resp::Integer(2), "2").unwrap();
     assert!(counts.check_coverage().unwrap_err().to_string().contains("Lock"));
 }
 

@@ -105,7 +105,6 @@ impl TransactionHistory {
 pub(super) struct TransactionClient {
     pub(super) connection: NodeConnection,
     pub(super) history: Rc<RefCell<TransactionHistory>>,
-    pub(super) observer: Rc<RefCell<FaultObserver>>,
 }
 
 impl TransactionClient {
@@ -176,9 +175,6 @@ impl TransactionClient {
                 .with_context(|| format!("{commands:?} at {} got {replies:?}", node_name(node)))?;
             is_acknowledged |= matches!(outcome, Outcome::Committed(..));
             self.history.borrow_mut().transactions[index].outcome = outcome;
-        }
-        if is_acknowledged {
-            self.observer.borrow_mut().observe_ack(node);
         }
         Ok(is_acknowledged)
     }

@@ -45,21 +45,18 @@ impl RunSpec {
             Scenario::CutOffQuorum => {
                 Setup { nodes: 3, partition: Partition::Majority, ..self.cut_off_setup(generated) }
             }
-            Scenario::CutOffLayout => Setup {
-                nodes: 2,
-                replica_wait: Some(super::scenarios::cut_off_join::REPLICA_WAIT),
-                ..self.cut_off_setup(generated).with_disks()
-            },
-            Scenario::LoneJoiner => Setup {
-                nodes: 2,
-                replica_wait: Some(super::scenarios::cut_off_join::REPLICA_WAIT),
-                ..self.cut_off_setup(generated)
-            },
+            Scenario::CutOffLayout => {
+                Setup { nodes: 2, ..self.cut_off_setup(generated).with_disks() }
+            }
+            Scenario::LoneJoiner => Setup { nodes: 2, ..self.cut_off_setup(generated) },
             Scenario::HotChannel => generated.in_one_channel(),
             Scenario::SlowClients => generated.with_large_publications(),
             Scenario::NarrowLinks => generated.with_large_histories(),
             Scenario::Overflow => generated.with_small_histories(),
             Scenario::LostStream => Setup { copies: 2, publish_interval_ms: 500, ..generated },
+            Scenario::QuietRooms => {
+                Setup { copies: 2, publish_interval_ms: 1_000, ..generated }.resized(None, Some(6))
+            }
             Scenario::ChangingSides => Setup {
                 copies: 2,
                 // With the longer interval, many channels are idle on one side.

@@ -40,6 +40,7 @@ mod overflow;
 mod overload;
 mod pause;
 mod php_devices;
+mod quiet_rooms;
 mod reconnect_storm;
 mod records;
 mod rolling_restart;
@@ -123,6 +124,7 @@ async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> any
         Scenario::Aftermath => aftermath::run(cluster).await,
         Scenario::LateResume => late_resume::run(cluster).await,
         Scenario::LostStream => lost_stream::run(cluster).await,
+        Scenario::QuietRooms => quiet_rooms::run(cluster).await,
         Scenario::ChangingSides => changing_sides::run(cluster).await,
         Scenario::Bridge => bridge::run(cluster).await,
         Scenario::Loss => loss::run(cluster).await,

@@ -15,17 +15,11 @@ pub(crate) struct MemberChecker {
     released: BTreeSet<u64>,
     /// The number of pops without a response. Each may have removed any element.
     unanswered_pops: usize,
-    /// The elements that both sides of a split brain may have pushed.
-    duplicates: BTreeSet<u64>,
 }
 
 impl MemberChecker {
     pub(crate) fn acknowledge_addition(&mut self, member: u64, now: u64) {
         self.added.insert(member, now);
-    }
-
-    pub(crate) fn allow_duplicate(&mut self, member: u64) {
-        self.duplicates.insert(member);
     }
 
     pub(crate) fn begin_removal(&mut self, member: u64) {
@@ -75,7 +69,7 @@ impl MemberChecker {
         since: u64,
     ) -> anyhow::Result<()> {
         let is_back = |member: &&u64| self.removed.get(member).is_some_and(|at| *at < since);
-        if let Some(member) = members.difference(&self.duplicates).find(is_back) {
+        if let Some(member) = members.iter().find(is_back) {
             anyhow::bail!("I18: the member {member} is back after its removal");
         }
         let is_known =

@@ -1,5 +1,5 @@
-//! I18 for values: no counter applies an operation twice, and no acknowledged write is lost. While only one side of a
-//! partition serves (`strict`), counters and locks also behave like a single replica.
+//! I18 for values: no counter applies an operation twice, and no acknowledged write is lost. Unless a fault has destroyed
+//! all replicas (not `strict`), counters and locks also behave like a single replica.
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;

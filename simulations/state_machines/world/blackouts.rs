@@ -180,6 +180,7 @@ impl World {
                 self.clients.channels.record_unsynced_since(synced_at);
                 self.clients.unacknowledge_messages_since(synced_at);
                 self.clients.unacknowledge_values_since(synced_at);
+                self.observe_unsynced_loss();
             }
             SyncPolicy::BeforeAcknowledgement => {
                 let complete_at = |node: &Node| self.disks.complete_at.get(&node.number).copied();
@@ -205,9 +206,7 @@ impl World {
     pub(super) fn power_on(&mut self, number: usize) -> anyhow::Result<()> {
         let mut contents = DataDirContents::read(self.disks.by_node.entry(number).or_default())?;
         let DataDirContents { on_disk: recovered, corrupt: damaged, .. } = &mut contents;
-        if self.config.majority {
-            recovered.require_membership_for_votes();
-        }
+        recovered.require_membership_for_votes();
         self.outcome.mark("damaged file", damaged.len() as u64);
         if self.disks.originals.contains_key(&number) {
             recovered.mark_runs_incomplete();

@@ -1,8 +1,8 @@
 //! I25: missing data is not empty data. A *canary* is a key that a transaction writes once, while the cluster is healthy.
-//! Nothing changes it afterwards, but it shares its hash tag with keys on which the sides of a partition conflict.
+//! Nothing changes it afterwards, but it shares its hash tag with keys that do change.
 //!
 //! - A table that has applied the write has the key. No fault excuses a merge that removes it.
-//! - A read finds the key, unless its replicas have lost it, or the cluster was allowed to give them up.
+//! - A read finds the key, unless its replicas have lost it.
 use anyhow::{Context as _, ensure};
 use rand::Rng as _;
 
@@ -22,7 +22,7 @@ use super::clients::{PendingRequest, ValueOp};
 use super::history_recorder::key;
 use super::value_workload::to_request_kind;
 
-/// A declared cache. Requests for it make a slot resume in part, which must not expose its canaries.
+/// A declared cache.
 pub(super) const CACHE_DATABASE: u8 = 1;
 /// The canaries of a history are numbered from here, above its own keys.
 const FIRST_KEY: usize = 100;
@@ -33,21 +33,14 @@ const WRITE_MS_MAX: u64 = 300;
 #[derive(Default)]
 pub(super) struct Canaries {
     acknowledged: Vec<(ValueKey, Stamp)>,
-    /// When the cluster was last seen without a fault.
-    healthy_at: u64,
-    /// How often the partition has changed, or a node has paused, started or exited since then.
+    /// How often the partition has changed, or a node has paused, started or exited since the cluster was last
+    /// seen without a fault.
     faults: u32,
-    /// How many nodes have started since then without knowing any replica set.
-    empty_starts: u8,
 }
 
 impl Canaries {
     pub(super) fn record_fault(&mut self) {
         self.faults += 1;
-    }
-
-    pub(super) fn record_empty_start(&mut self) {
-        self.empty_starts = self.empty_starts.saturating_add(1);
     }
 }
 
@@ -63,9 +56,7 @@ impl World {
     /// Forgets the faults that the cluster has overcome.
     pub(super) fn observe_health(&mut self) {
         if self.nodes.len() >= self.config.nodes && self.is_free_of_faults() {
-            self.canaries.healthy_at = self.now;
             self.canaries.faults = 0;
-            self.canaries.empty_starts = 0;
         }
     }
 
@@ -102,14 +93,6 @@ impl World {
 
     /// Reads a random canary.
     pub(super) fn read_canary(&mut self, node: Incarnation) -> anyhow::Result<()> {
-        if self
-            .nodes
-            .get(&node)
-            .is_some_and(|it| it.machine.ownership().missing_values().abandoned > 0)
-        {
-            self.outcome.mark("unclean failover", 1);
-        }
-
         let index = self.rng.random_range(0..self.canaries.acknowledged.len().max(1));
         let Some((key, _)) = self.canaries.acknowledged.get(index).cloned() else { return Ok(()) };
 
@@ -126,7 +109,6 @@ impl World {
         reply: &Reply,
     ) -> anyhow::Result<()> {
         match reply {
-            // A write that overlaps a fault may be part of a split brain.
             Reply::Values(_) if self.canaries.faults == 0 && self.now - sent_at < WRITE_MS_MAX => {
                 self.record_canary(key)
             }
@@ -152,25 +134,9 @@ impl World {
 
     /// Checks that a node was allowed to answer that a canary doesn't exist.
     fn check_absence(&self, node: Incarnation, key: &ValueKey) -> anyhow::Result<()> {
-        // Nodes that remember nothing can't know that they aren't a new cluster.
-        let may_be_new_cluster =
-            !self.config.majority && self.canaries.empty_starts >= self.config.copies;
-        if may_be_new_cluster || self.was_lost(key.slot(self.config.slots)) {
-            return Ok(());
-        }
-
-        let waited_ms = self.now - self.canaries.healthy_at;
         ensure!(
-            !self.config.majority && waited_ms >= self.config.replica_wait_ms,
-            "I25: {node:?} answers that {key:?} is absent, {waited_ms} ms after its replicas were last reachable"
-        );
-
-        // After further faults, the members may be fewer than the nodes.
-        let side = self.nodes_on_side_of(&self.nodes[&node]).count();
-        ensure!(
-            self.canaries.faults > 1 || 2 * side >= self.nodes.len(),
-            "I25: {node:?} answers that {key:?} is absent, with {side} of {} nodes",
-            self.nodes.len()
+            self.was_lost(key.slot(self.config.slots)),
+            "I25: {node:?} answers that {key:?} is absent"
         );
         Ok(())
     }

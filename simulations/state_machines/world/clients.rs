@@ -81,13 +81,8 @@ pub(crate) enum ValueOp {
 /// A request of the collection workload.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum CollectionCall {
-    Push {
-        job: u64,
-        sent_at: u64,
-    },
-    Pop {
-        sent_at: u64,
-    },
+    Push(u64),
+    Pop,
     Reserve,
     AddUser(u64),
     RemoveUser(u64),

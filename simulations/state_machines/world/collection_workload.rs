@@ -15,14 +15,13 @@ use orbweb_protocol::collection::{
     SortedSetOp,
 };
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::peer::{Change, Query, SlotTail};
+use orbweb_protocol::peer::Query;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{
     KeySpace, StepOutcome, ValueKey, ValueQuery, ValueReply, ValueRequest, ValueResponse, ValueStep,
 };
 
 use super::clients::{CollectionCall, CollectionChecks, PendingRequest};
-use super::partitions::REDISCOVERY_MS;
 use super::script_run::{Script, ScriptRun};
 use super::value_workload::to_request_kind;
 use super::{SimEvent, World};
@@ -72,31 +71,6 @@ fn returned_numbers(outcome: &StepOutcome, parts: Parts) -> anyhow::Result<BTree
 }
 
 impl World {
-    /// Finds the pops that two owners have executed. In a split brain, both executions take effect, and only one
-    /// element reaches the client.
-    pub(super) fn record_logged_pops(&mut self, tails: &[SlotTail]) {
-        for tail in tails {
-            let changes = tail.changes.iter().filter_map(|change| match &**change {
-                Change::Values { change, .. } => change.replies.first(),
-                _ => None,
-            });
-            for logged in changes {
-                let Some(ValueReply::Executed(outcomes)) = &logged.reply else { continue };
-                let popped =
-                    outcomes.first().and_then(|it| returned_numbers(it, Parts::Values).ok());
-                let Some(element) = popped.and_then(|all| all.first().copied()) else { continue };
-                let first =
-                    *self.logged_pops.entry((tail.slot, logged.operation)).or_insert(element);
-                if first != element && !self.has_stayed_strict(tail.slot) {
-                    for checks in self.clients.collections.values_mut() {
-                        checks.jobs.begin_removal(first);
-                        checks.jobs.begin_removal(element);
-                    }
-                }
-            }
-        }
-    }
-
     /// Runs the next random operation.
     pub(super) fn step_collections(&mut self) -> anyhow::Result<()> {
         self.schedule(SimEvent::CollectionStep, self.client_interval(INTERVAL_MS));
@@ -108,13 +82,10 @@ impl World {
             to_request_kind(ValueRequest::Run(ValueStep::new(key(group, name), op.into()).into()))
         };
         let (call, kind) = match self.rng.random_range(0..10) {
-            0..3 => (
-                CollectionCall::Push { job: number, sent_at: self.now },
-                write("waiting", push(text(number))),
-            ),
+            0..3 => (CollectionCall::Push(number), write("waiting", push(text(number)))),
             3 | 4 => {
                 checks.jobs.begin_pop();
-                (CollectionCall::Pop { sent_at: self.now }, write("waiting", pop()))
+                (CollectionCall::Pop, write("waiting", pop()))
             }
             5 => {
                 let request = Script::Reserve { queue: group }.to_request(key(group, "waiting"));
@@ -164,36 +135,19 @@ impl World {
             self.observe_response(node, slot, matches!(reply, Reply::Values(_)));
         }
         self.log(format_args!("{node:?}, group {group}: {call:?}: {reply:?}"));
-        let strict = self.is_strict(slot) || self.config.majority && self.has_stayed_strict(slot);
+        let strict = self.is_strict(slot);
         let CollectionChecks { jobs, users, online } =
             self.clients.collections.entry(group).or_default();
-
-        // A request that is in flight when a split brain ends goes to the owners of both sides.
-        let may_run_twice =
-            |sent_at| !strict && sent_at <= self.observer.partitioned_at + REDISCOVERY_MS.end;
-        match call {
-            CollectionCall::Push { job, sent_at } if may_run_twice(sent_at) => {
-                jobs.allow_duplicate(job)
-            }
-            CollectionCall::Pop { sent_at }
-                if may_run_twice(sent_at) && matches!(reply, Reply::Values(_)) =>
-            {
-                jobs.begin_pop()
-            }
-            _ => {}
-        }
 
         match (call, reply) {
             (_, Reply::Failed(code)) => {
                 ensure!(code.is_temporary(), "I18: {call:?} got {code:?}");
-                if matches!(call, CollectionCall::Pop { .. }) && code != ErrorCode::Internal {
+                if matches!(call, CollectionCall::Pop) && code != ErrorCode::Internal {
                     jobs.end_pop();
                 }
             }
-            (CollectionCall::Push { job, .. }, Reply::Values(_)) => {
-                jobs.acknowledge_addition(job, now)
-            }
-            (CollectionCall::Pop { .. }, Reply::Values(ValueReply::Executed(outcomes))) => {
+            (CollectionCall::Push(job), Reply::Values(_)) => jobs.acknowledge_addition(job, now),
+            (CollectionCall::Pop, Reply::Values(ValueReply::Executed(outcomes))) => {
                 jobs.end_pop();
                 for job in returned_numbers(&outcomes[0], Parts::Values)? {
                     jobs.check_popped(job, now, strict)?;
@@ -210,7 +164,6 @@ impl World {
                 users.acknowledge_addition(user, now);
                 online.push(user);
             }
-            // A side of a partition can't remove a member that it has never seen.
             (CollectionCall::RemoveUser(user), Reply::Values(ValueReply::Executed(outcomes))) => {
                 if outcomes[0].is_done() {
                     users.acknowledge_removal(user, now);

@@ -92,7 +92,7 @@ impl World {
         let disk = self.disks.by_node.entry(number).or_default().clone();
         let log = DiskLog::new(disk, segment_header(number, self.config.slots), &contents)?;
         let recovered = contents.on_disk;
-        let has_durable_votes = self.config.majority && self.has_disks();
+        let has_durable_votes = self.has_disks();
         let Some(started) = self.nodes.get_mut(&node) else { return Ok(()) };
         let mut ownership = started.machine.disk();
         ownership.set_sync_policy(self.config.sync_policy);

@@ -47,8 +47,12 @@ impl World {
         history: usize,
         operation: Operation,
     ) -> anyhow::Result<()> {
-        let call =
-            self.clients.histories.entry(history).or_default().invoke(self.now, operation.clone());
+        let call = self.clients.histories.entry(history).or_default().invoke(self.now, operation);
+        self.send_call(node, history, call)
+    }
+
+    fn send_call(&mut self, node: Incarnation, history: usize, call: usize) -> anyhow::Result<()> {
+        let operation = self.clients.histories[&history].calls()[call].operation.clone();
         let query = |query| RequestKind::Read(Query::Values(query));
         let run = |steps: Vec<_>| {
             to_request_kind(ValueRequest::Run(Transaction {
@@ -99,7 +103,8 @@ impl World {
         let operation = &self.clients.histories[&history].calls()[call].operation;
         let completion = match reply {
             Reply::Failed(ErrorCode::Internal) => Completion::Unknown,
-            Reply::Values(ValueReply::Conflict) => Completion::Refused,
+            // The Redis frontend runs such a script again.
+            Reply::Values(ValueReply::Conflict) => return self.send_call(node, history, call),
             Reply::Failed(code) => {
                 ensure!(code.is_temporary(), "I18: {operation:?} got {code:?}");
                 Completion::Refused

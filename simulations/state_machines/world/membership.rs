@@ -66,12 +66,13 @@ pub(crate) fn cluster_state(
         alive.clone().filter_map(|it| Some((it.id.incarnation, it.zone.clone()?))).collect();
     Arc::new(ClusterState {
         names: alive.map(|members| (members.id.incarnation, members.id.name.clone())).collect(),
-        memberships: None,
+        memberships: Default::default(),
+        has_quorum: true,
+        with_disk: Default::default(),
         is_minority: false,
         protocol_version: PROTOCOL_MAX,
         absent: Vec::new(),
         is_discovering: false,
-        earlier_members: Vec::new(),
         placement: placement(&view, &zones, slots),
         planned: placement(&planned, &zones, slots),
         zones,

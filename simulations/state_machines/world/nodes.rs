@@ -86,9 +86,6 @@ impl World {
         recovered: Option<DataDirContents>,
     ) -> anyhow::Result<Incarnation> {
         self.canaries.record_fault();
-        if recovered.as_ref().is_none_or(|disk| disk.on_disk.votes.is_none()) {
-            self.canaries.record_empty_start();
-        }
 
         let id = node_id(number, self.rng.random());
         let node = id.incarnation;
@@ -247,14 +244,15 @@ impl World {
 
         let node = &self.nodes[&node_id];
         let verdict = &node.membership.verdict;
-        let memberships = verdict.majority_sets();
+        let memberships = verdict.members.sets.clone();
         let absent = node.membership.absent();
         let current = node.machine.ownership().cluster_state();
         let is_current = node.serving == Some(verdict.serving)
             && current.is_minority == verdict.is_minority
             && current.memberships == memberships
             && current.absent == absent
-            && current.earlier_members == verdict.earlier_members;
+            && current.has_quorum == verdict.has_quorum
+            && current.with_disk == verdict.with_disk;
         if !changed && is_current {
             return Ok(());
         }
@@ -264,7 +262,8 @@ impl World {
         state.memberships = memberships;
         state.is_minority = verdict.is_minority;
         state.absent = absent;
-        state.earlier_members.clone_from(&verdict.earlier_members);
+        state.has_quorum = verdict.has_quorum;
+        state.with_disk.clone_from(&verdict.with_disk);
         self.dispatch(node_id, Event::ClusterState(cluster))
     }
 
@@ -315,7 +314,6 @@ impl World {
         if after.replication.slots_won > before.replication.slots_won {
             let slots = after.replication.slots_won - before.replication.slots_won;
             self.log(format_args!("{node:?} has won {slots} slots"));
-            self.observe_claim_won(node);
         }
         if after.values_merged > before.values_merged {
             self.check_merge(node)?;
@@ -333,7 +331,6 @@ impl World {
             Action::Send(OutgoingFrame { to, lane, frame }) => {
                 if let PeerFrame::Replicate { tails } = &frame {
                     self.write_stamps.record(tails);
-                    self.record_logged_pops(tails);
                 }
                 self.check_peer_ack(node, &frame)?;
                 for to in to {

@@ -1,6 +1,5 @@
-//! Determines which guarantees apply to the values of each slot in a run with partitions: which sides serve, and
-//! whether an up-to-date replica is on such a side. In doubt it treats a replica as stale, so it never demands too
-//! much.
+//! Tracks which nodes have the latest values of each slot, to find out when a fault has destroyed them all. Until then,
+//! the values must be linearizable. In doubt it treats a replica as stale, so it never demands too much.
 use std::collections::{BTreeMap, BTreeSet};
 
 use orbweb_members::serving::Serving;
@@ -25,8 +24,7 @@ pub(crate) struct SlotObservation {
     replicas: BTreeSet<usize>,
     /// The times at which the last up-to-date replica lost its data.
     losses: Vec<u64>,
-    /// From this time on, values need not be linearizable: two sides have served, or one without an up-to-date replica,
-    /// or only stale replicas are left.
+    /// From this time on, values need not be linearizable: only stale replicas are left.
     weak_since: Option<u64>,
 }
 
@@ -73,11 +71,6 @@ impl World {
             let mut observation = self.observer.slots.remove(&slot).unwrap_or_default();
             observation.replicas.extend(self.replicas_of(slot));
             let owners: Vec<&Node> = self.latest_owners(slot).collect();
-            let may_be_stale =
-                owners.iter().any(|owner| self.serves_stale_values(owner, &observation));
-            if may_be_stale || self.has_split_brain(slot) {
-                observation.weak_since.get_or_insert(self.now);
-            }
             for owner in owners {
                 let inherits = observation.up_to_date.is_empty()
                     || self.sees_any_of(owner, &observation.up_to_date);
@@ -85,12 +78,7 @@ impl World {
                 else {
                     continue;
                 };
-                let side = self.sides.side_of(owner.number);
-                // Only with `partition = "serve"` can another side have its own history.
-                observation
-                    .up_to_date
-                    .retain(|it| !self.config.majority && self.sides.side_of(*it) != side);
-                observation.up_to_date.extend(replicas);
+                observation.up_to_date = replicas.into_iter().collect();
             }
             self.observer.slots.insert(slot, observation);
         }
@@ -101,12 +89,6 @@ impl World {
         nodes
             .filter(move |node| node.machine.ownership().slot_data(slot).is_some())
             .map(|it| it.number)
-    }
-
-    /// Whether two sides serve a slot. Only `partition = "serve"` allows that.
-    fn has_split_brain(&self, slot: Slot) -> bool {
-        let serving = self.latest_owners(slot).filter(|owner| self.serves(owner));
-        !self.config.majority && serving.count() > 1
     }
 
     fn latest_owners(&self, slot: Slot) -> impl Iterator<Item = &Node> {
@@ -126,35 +108,16 @@ impl World {
         self.nodes.values().filter(move |other| self.sides.side_of(other.number) == side)
     }
 
-    fn serves(&self, node: &Node) -> bool {
-        match node.serving {
-            // A side that cannot commit does not count as serving, though it answers reads until its read lease
-            // expires.
-            Some(Serving::Full) => self.nodes_on_side_of(node).count() >= self.config.copies.into(),
-            told => told.is_some_and(Serving::is_allowed),
-        }
-    }
-
-    fn serves_stale_values(&self, node: &Node, observation: &SlotObservation) -> bool {
-        self.serves(node) && self.may_miss_values(node, observation)
-    }
-
-    /// Whether a node sees no up-to-date replica, and may still serve. Only `partition = "serve"` allows that.
-    fn may_miss_values(&self, node: &Node, observation: &SlotObservation) -> bool {
-        let starts_empty = observation.up_to_date.is_empty() && !self.sides.is_partitioned();
-        !self.config.majority && !starts_empty && !self.sees_any_of(node, &observation.up_to_date)
-    }
-
     /// The owner and its followers, if the followers are up to date.
     fn up_to_date_replicas(&self, owner: &Node, slot: Slot) -> Option<Vec<usize>> {
         let (me, ownership) = (owner.id.incarnation, owner.machine.ownership());
         let cluster = ownership.cluster_state();
-        let is_preferred_owner =
-            cluster.placement.preferred_owner(slot) == Some(me) && cluster.serving.is_allowed();
+        let is_preferred_owner = cluster.placement.preferred_owner(slot) == Some(me)
+            && cluster.serving.is_allowed()
+            && cluster.has_quorum;
         let report = ownership.replication_report();
         // An owner in the minority can copy a slot before it notices the partition, but can't register these replicas.
-        let is_in_minority =
-            self.config.majority && 2 * self.nodes_on_side_of(owner).count() <= self.nodes.len();
+        let is_in_minority = 2 * self.nodes_on_side_of(owner).count() <= self.nodes.len();
         if !is_preferred_owner
             || report.repairable > 0
             || is_in_minority && report.under_replicated > 0
@@ -181,29 +144,12 @@ impl World {
 
     /// Whether the values of a slot must behave like a single replica that has lost nothing.
     pub(super) fn is_strict(&self, slot: Slot) -> bool {
-        self.config.scenario.is_strict() && self.has_stayed_strict(slot)
-    }
-
-    /// Whether no side was observed to serve a slot without its latest values.
-    pub(super) fn has_stayed_strict(&self, slot: Slot) -> bool {
         self.observer.slots.get(&slot).is_none_or(SlotObservation::is_strict)
     }
 
     /// Whether all up-to-date replicas of a slot were observed to lose their data.
     pub(super) fn was_lost(&self, slot: Slot) -> bool {
         self.observer.slots.get(&slot).is_some_and(SlotObservation::was_lost)
-    }
-
-    /// Records that a node has won slots. Nodes that discover each other before they discover an up-to-date replica
-    /// briefly form a side of their own.
-    pub(super) fn observe_claim_won(&mut self, reporter: Incarnation) {
-        let Some(node) = self.nodes.get(&reporter) else { return };
-        let owned =
-            self.observer.slots.iter().filter(|(slot, _)| node.machine.ownership().owns(**slot));
-        let stale = owned.filter(|(_, observation)| self.may_miss_values(node, observation));
-        for slot in stale.map(|(slot, _)| *slot).collect::<Vec<_>>() {
-            self.observer.slots.entry(slot).or_default().weak_since.get_or_insert(self.now);
-        }
     }
 
     /// Records that the partition has changed.
@@ -234,11 +180,6 @@ impl World {
         };
         let side = self.sides.side_of(node.number);
         let sees_up_to_date = self.sees_any_of(node, &observation.up_to_date);
-        // The owner may begin to serve a moment before the requester does.
-        let side_serves = self.nodes_on_side_of(node).any(|it| self.serves(it));
-        let is_weak = side_serves && self.may_miss_values(node, observation)
-            || committed && self.has_paused_side(slot)
-            || self.has_split_brain(slot);
         let is_current =
             |node: &&Node| node.paused.is_none() && !self.is_former_replica(node, slot);
         let current = (committed && sees_up_to_date).then(|| {
@@ -251,23 +192,9 @@ impl World {
                 .collect()
         });
         let observation = self.observer.slots.entry(slot).or_default();
-        if is_weak {
-            observation.weak_since.get_or_insert(self.now);
-        }
         if let Some(current) = current {
             observation.up_to_date = current;
         }
-    }
-
-    /// Whether a paused node owns a slot in an epoch that no running node knows. With `partition = "serve"`, the paused
-    /// nodes are then a side of their own, which serves reads until its lease expires.
-    fn has_paused_side(&self, slot: Slot) -> bool {
-        let (paused, running): (Vec<&Node>, Vec<&Node>) =
-            self.nodes.values().partition(|node| node.paused.is_some());
-        let known = running.iter().map(|node| node.machine.ownership().promised(slot)).max();
-
-        let mut paused = paused.iter().map(|node| node.machine.ownership());
-        !self.config.majority && paused.any(|it| it.owns(slot) && Some(it.promised(slot)) > known)
     }
 
     /// Whether a slot has moved away from a node, and its side has committed values since. A designated replica that
@@ -298,7 +225,7 @@ impl World {
         if self.now < observer.partitioned_at + STOPS_SERVING_MS {
             return;
         }
-        let is_second = *observer.serving_side.get_or_insert(side) != side && self.config.majority;
+        let is_second = *observer.serving_side.get_or_insert(side) != side;
         let is_lone = is_alone
             && observer.outnumbered.contains(&server)
             && node.serving == Some(Serving::Degraded);
@@ -317,6 +244,13 @@ impl World {
     pub(super) fn up_to_date_nodes(&self, slot: Slot) -> BTreeSet<usize> {
         let observation = self.observer.slots.get(&slot).filter(|it| !it.was_lost());
         observation.map(|it| it.up_to_date.clone()).unwrap_or_default()
+    }
+
+    /// Records a power loss of nodes with an interval in `data_sync`. It may undo the last writes of any slot.
+    pub(super) fn observe_unsynced_loss(&mut self) {
+        for slot in (0..self.config.slots).map(Slot) {
+            self.observer.slots.entry(slot).or_default().weak_since.get_or_insert(self.now);
+        }
     }
 
     /// Records that a node has lost a part of its disk. The rest is a stale replica.

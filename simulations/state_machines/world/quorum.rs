@@ -47,7 +47,7 @@ impl World {
     pub(super) fn restart_awaited_nodes(&mut self) {
         let reports = self.nodes.values().map(|node| node.machine.ownership().missing_values());
         let reports: Vec<_> = reports.filter(|report| report.waiting > 0).collect();
-        if !self.config.majority || reports.is_empty() {
+        if reports.is_empty() {
             return;
         }
         let is_named = |number: usize| {
@@ -120,10 +120,10 @@ impl World {
         self.power.waiting[&number].quorum.clone().observe(Millis(self.now), observation)
     }
 
-    /// Takes the next step of `orbweb recover`: changes the membership, or once the nodes serve, gives up missing values.
+    /// Takes the next step of `orbweb recover`: changes the membership, or once the nodes have a quorum, gives up missing values.
     pub(super) fn recover_cluster(&mut self) -> anyhow::Result<()> {
         self.log("an operator recovers the cluster");
-        if self.nodes.values().any(|node| node.serving.is_some_and(|it| it.is_allowed())) {
+        if self.nodes.values().any(|node| node.machine.ownership().cluster_state().has_quorum) {
             let nodes: Vec<_> = self.nodes.keys().copied().collect();
             return nodes
                 .into_iter()
@@ -146,12 +146,9 @@ impl World {
         let Some(node) = self.nodes.get_mut(&me) else { return };
         let NodeQuorum { quorum, verdict, gossiped, missing_seeds, .. } = &mut node.membership;
         gossiped.extend(updates);
-        if node.machine.ownership().has_forgotten_earlier_members() {
-            quorum.forget_earlier_members();
-        }
 
         let view = &view(members);
-        if self.config.majority && !self.config.one_seed {
+        if !self.config.one_seed {
             let seeds = (0..self.config.nodes)
                 .filter(|seed| *seed != node.number)
                 .map(|seed| node_id(seed, 0).name);
@@ -184,9 +181,11 @@ impl World {
         };
         let previous = std::mem::replace(verdict, quorum.observe(Millis(self.now), observation));
 
-        if (previous.decision, &previous.members) != (verdict.decision, &verdict.members) {
+        if (previous.decision, previous.has_quorum, &previous.members)
+            != (verdict.decision, verdict.has_quorum, &verdict.members)
+        {
             let sizes = Vec::from_iter(verdict.members.sets.iter().map(Vec::len));
-            let decision = verdict.decision;
+            let decision = (verdict.decision, verdict.has_quorum);
             self.log(format_args!("{me:?} decides {decision:?} with sets of {sizes:?} members"));
         }
     }

@@ -29,7 +29,7 @@ const GOSSIP_INTERVAL_MS: u64 = 100;
 /// The probability that a node learns the latest changes in a round.
 const GOSSIP_PROBABILITY: f64 = 0.5;
 /// I16: how many frames a node may send for the start, and for any other change.
-const START_FRAMES: FrameLimit = FrameLimit { base: 30, per_node: 3 };
+const START_FRAMES: FrameLimit = FrameLimit { base: 60, per_node: 7 };
 const CHANGE_FRAMES: FrameLimit = FrameLimit { base: 600, per_node: 8 };
 /// I16: how many claims a change may take, on average for each node. More mean that slots move back and forth.
 const CLAIMS_PER_NODE_MAX: u64 = 3;

@@ -49,7 +49,7 @@ impl<'a> ScriptRun<'a> {
     }
 
     pub(super) fn finish(self, reply: Bytes) -> ScriptResult {
-        ScriptResult { lone_keys: Default::default(), transaction: self.transaction, reply }
+        ScriptResult { transaction: self.transaction, reply }
     }
 
     /// Runs an operation, and returns the members that it returns.

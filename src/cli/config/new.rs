@@ -13,8 +13,6 @@ use orbweb_config::{ConfigError, HostPort, Problem};
 
 /// One running seed is enough, so a node can join while two are down.
 const SEEDS: usize = 3;
-/// The smallest cluster that has a majority after one failure.
-const MAJORITY_NODES_MIN: usize = 3;
 /// The largest value of `bootstrap_expect`.
 const NODES_MAX: usize = 1000;
 
@@ -25,7 +23,7 @@ pub(in crate::cli) struct NewFlags {
     /// The kinds of application to serve, separated by commas
     #[arg(long = "for", value_name = "KIND", value_delimiter = ',', default_value = "chat")]
     applications: Vec<Application>,
-    /// The private addresses of all machines, separated by commas; sets up TLS and a majority quorum, and grants clients nothing
+    /// The private addresses of all machines, separated by commas; sets up TLS, and grants clients nothing
     #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
     production: Vec<HostPort>,
 }
@@ -106,12 +104,7 @@ fn production_settings(nodes: &[HostPort]) -> Result<String, ConfigError> {
         return invalid(format!("--production has {node} twice: list each machine once"));
     }
     let seeds: Vec<_> = nodes.iter().take(SEEDS).map(|node| format!("\"{node}\"")).collect();
-    let quorum = match nodes.len() {
-        MAJORITY_NODES_MIN.. => include_str!("templates/majority.toml"),
-        _ => include_str!("templates/no_majority.toml"),
-    };
-    Ok(include_str!("templates/production.toml").replace("@SEEDS@", &seeds.join(", "))
-        + &quorum.replace("@NODES@", &nodes.len().to_string()))
+    Ok(include_str!("templates/production.toml").replace("@SEEDS@", &seeds.join(", ")))
 }
 
 /// Gives each placeholder its own secret. A password has only letters and digits, because it becomes part of URLs.

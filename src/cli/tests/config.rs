@@ -75,20 +75,16 @@ fn each_kind_of_application_gets_a_file_without_warnings() {
 }
 
 #[test]
-fn a_file_for_production_has_a_majority_quorum_from_three_nodes() {
-    let shown = |nodes: &str| new_config(&format!("--production {nodes}")).to_toml();
-    let five = shown("a,b:7401,fd00::3,d,e");
+fn a_file_for_production_has_three_seeds_and_no_size() {
+    let five = new_config("--production a,b:7401,fd00::3,d,e").to_toml();
     for setting in [
         r#"join = ["a:7400", "b:7401", "[fd00::3]:7400"]"#,
-        r#"partition = "majority""#,
-        "bootstrap_expect = 5",
+        "# bootstrap_expect is not set",
         r#"data_dir = "/var/lib/orbweb""#,
         r#"admin_listen = "127.0.0.1:9000""#,
     ] {
         assert!(five.contains(setting), "{setting} isn't in {five}");
     }
-    assert!(shown("a,b,c").contains(r#"partition = "majority""#));
-    assert!(shown("a,b").contains(r#"partition = "serve""#));
 }
 
 #[test]

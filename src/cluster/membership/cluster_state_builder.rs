@@ -82,8 +82,9 @@ fn build_cluster_state(
         protocol_version: snapshot.lowest_version.version,
         names: BTreeMap::new(),
         is_discovering: false,
-        earlier_members: quorum.earlier_members.clone(),
-        memberships: quorum.majority_sets(),
+        memberships: quorum.members.sets.clone(),
+        has_quorum: quorum.has_quorum,
+        with_disk: quorum.with_disk.clone(),
         is_minority: quorum.is_minority,
         absent: snapshot
             .missing_seeds
@@ -206,7 +207,8 @@ fn is_same(left: &ClusterState, right: &ClusterState) -> bool {
         && left.is_minority == right.is_minority
         && left.absent == right.absent
         && left.is_discovering == right.is_discovering
-        && left.earlier_members == right.earlier_members
+        && left.has_quorum == right.has_quorum
+        && left.with_disk == right.with_disk
 }
 
 #[cfg(test)]
@@ -325,11 +327,10 @@ mod tests {
             snapshot_with_states(&[("a", MemberState::Up), ("b", MemberState::Joining)]);
         let first = builder.observe(&snapshot, Millis(0)).unwrap();
         assert_eq!(first.names.values().map(NodeName::as_str).collect::<Vec<_>>(), ["a", "b"]);
-        assert_eq!(first.memberships, None);
-        snapshot.quorum.needs_majority = true;
+        assert!(first.memberships.is_empty());
         snapshot.quorum.members.sets.insert(vec![NameHash(1)]);
         let last = builder.observe(&snapshot, Millis(2)).unwrap();
-        assert_eq!(last.memberships, Some(snapshot.quorum.members.sets));
+        assert_eq!(last.memberships, snapshot.quorum.members.sets);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use super::metadata::{URL_BYTES_MAX, WEIGHT_MAX};
 use super::{MembershipError, metadata};
 use crate::mutant::{Rule, is_disabled};
 use orbweb_config::ZONE_BYTES_MAX;
-use orbweb_members::quorum::{Quorum, QuorumState};
+use orbweb_members::quorum::Quorum;
 use orbweb_members::serving::Policy;
 use orbweb_protocol::disk::Members;
 use orbweb_protocol::identity::Identity;
@@ -170,8 +170,7 @@ impl MembershipConfig {
 
     /// Whether this node knows that it isn't the whole cluster, whatever its seeds are.
     pub(super) fn expects_peers(&self) -> bool {
-        self.policy.needs_majority && self.policy.bootstrap_expect > Some(1)
-            || !self.stored_addresses().is_empty()
+        self.policy.bootstrap_expect > Some(1) || !self.stored_addresses().is_empty()
     }
 
     /// The quorum with which this node starts.
@@ -200,7 +199,7 @@ impl MembershipConfig {
             unlinked: Some(Vec::new()),
             member_digest: None,
             distrusted: Vec::new(),
-            quorum: QuorumState::default(),
+            quorum: self.quorum().state(),
             cluster: self.stored_identity().cluster,
             layout: None,
             protocol: self.protocol,
@@ -220,7 +219,7 @@ impl MembershipConfig {
         if self.client_url.len() > URL_BYTES_MAX {
             return Err(MembershipError::ClientUrl(self.client_url.len()));
         }
-        if !(1..=WEIGHT_MAX).contains(&self.weight) {
+        if self.weight > WEIGHT_MAX {
             return Err(MembershipError::Weight(self.weight));
         }
         let zone_bytes = self.zone.as_deref().map(str::len);

@@ -82,7 +82,7 @@ pub enum MembershipError {
     #[error("client URL is {0} bytes long, at most {max} are allowed", max = metadata::URL_BYTES_MAX)]
     ClientUrl(usize),
     /// A weight outside the allowed range.
-    #[error("weight is {0}, expected 1 to {max}", max = metadata::WEIGHT_MAX)]
+    #[error("weight is {0}, expected 0 to {max}", max = metadata::WEIGHT_MAX)]
     Weight(u16),
     /// A zone that is empty, or too long to gossip.
     #[error("zone is {0} bytes long, expected 1 to {max}", max = orbweb_config::ZONE_BYTES_MAX)]

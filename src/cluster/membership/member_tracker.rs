@@ -137,9 +137,6 @@ impl MemberTracker {
     /// Records the state of this node's disk and replicas.
     pub fn set_local_health(&mut self, health: LocalHealth) {
         self.local_health = health;
-        if health.has_forgotten_earlier_members {
-            self.quorum.forget_earlier_members();
-        }
     }
 
     /// Records all nodes that gossip knows, live or dead.
@@ -302,7 +299,7 @@ impl MemberTracker {
         }
 
         // The view tracker counts no members that are down, so it can't tell that the trusted ones are a minority.
-        if !verdict.has_majority() && verdict.members.are_agreed && !verdict.is_blocked {
+        if !verdict.satisfies_partition() && verdict.members.are_agreed && !verdict.is_blocked {
             self.view_tracker.end_delays(now);
         }
         verdict

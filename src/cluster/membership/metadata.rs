@@ -285,7 +285,7 @@ impl MemberMetadata {
             return Err(invalid_value(CLIENT_URL, client_url));
         }
         let weight = parse_number(WEIGHT, required(WEIGHT)?)?;
-        if !(1..=WEIGHT_MAX).contains(&weight) {
+        if weight > WEIGHT_MAX {
             return Err(invalid_value(WEIGHT, required(WEIGHT)?));
         }
         let copies = parse_number(COPIES, required(COPIES)?)?;

@@ -92,7 +92,7 @@ pub struct Snapshot {
     pub absent: BTreeMap<NodeName, AbsentMember>,
     /// The addresses that members have left, oldest first.
     pub vacated: Vec<MemberAddress>,
-    /// With `partition = "majority"` but without `bootstrap_expect`, the seeds that aren't in the view.
+    /// Without `bootstrap_expect`, the seeds that aren't in the view.
     pub missing_seeds: Vec<String>,
     /// The addresses to link with: those of the other live members, the seeds, and recently lost members.
     pub dial_targets: Vec<DialTarget>,
@@ -135,9 +135,9 @@ impl Snapshot {
     /// Whether a change of the membership is yet to be committed, or to make this node a member. Until then, the cluster
     /// may not survive a failure.
     pub fn is_membership_changing(&self) -> bool {
-        let Verdict { needs_majority, members, .. } = &self.quorum;
+        let Verdict { has_quorum, members, .. } = &self.quorum;
         let is_pending = members.sets.len() > 1 || !self.quorum.counts(&self.me.name);
-        *needs_majority && self.quorum.has_majority() && is_pending
+        *has_quorum && is_pending
     }
 
     /// The members as this node's disk should have them. `reported`: the addresses that have belonged to members, as

@@ -69,8 +69,6 @@ pub struct LocalHealth {
     pub is_disk_blocked: bool,
     /// Whether the node still lacks replicas of the slots that it will get back.
     pub is_catching_up: bool,
-    /// Whether replication no longer needs the members that the node found when it started.
-    pub has_forgotten_earlier_members: bool,
 }
 
 /// Decides when this node is impaired, and when it has recovered.
@@ -120,12 +118,13 @@ pub(super) fn choose_standby(
     if is_disabled(Rule::Standby) {
         return Vec::new();
     }
-    let in_view = members.iter().filter(|member| view.contains(member.id.incarnation));
+    let in_view =
+        members.iter().filter(|it| view.contains(it.id.incarnation) && it.metadata.weight > 0);
     let mut impaired: Vec<_> =
         in_view.filter_map(|member| Some((Impairment::of(member, damped)?, &member.id))).collect();
     impaired.sort_unstable();
     if !is_disabled(Rule::StandbyLimit) {
-        impaired.truncate(view.len() - impaired.len());
+        impaired.truncate(view.storing_len() - impaired.len());
     }
     impaired.into_iter().map(|(_, id)| id.incarnation).collect()
 }

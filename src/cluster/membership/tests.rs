@@ -317,7 +317,7 @@ async fn with_majority_only_the_larger_side_may_serve() {
     sleep(Duration::from_secs(1)).await;
     let serving = |mesh: &TestCluster| -> String {
         let snapshots = mesh.snapshots();
-        let serving = snapshots.iter().filter(|snapshot| snapshot.quorum.has_majority());
+        let serving = snapshots.iter().filter(|snapshot| snapshot.quorum.has_quorum);
         serving.map(|snapshot| snapshot.me.name.as_str().to_owned()).collect()
     };
     assert_eq!(serving(&mesh), "abcde");

@@ -344,8 +344,6 @@ pub struct StateMachineStatus {
     pub slots_claiming: u32,
     /// Whether this node is about to get slots, and doesn't have replicas of all of them yet.
     pub is_catching_up: bool,
-    /// Whether this node no longer needs the members that it found when it started.
-    pub has_forgotten_earlier_members: bool,
     /// The number of streams stored on this node, as owner or not.
     pub streams: u64,
     /// The number of pending requests from local clients.

@@ -10,6 +10,7 @@ use crate::event::{
     ShardId,
 };
 use crate::state_machine::{Settings, StateMachine};
+use orbweb_members::names::{is_majority, sorted};
 use orbweb_members::placement::Ring;
 use orbweb_members::serving::Serving;
 use orbweb_members::state::ClusterState;
@@ -107,8 +108,6 @@ pub struct Mesh {
     pub drained: Vec<Incarnation>,
     /// The joining nodes that have reported that they may enter the view.
     pub caught_up: BTreeSet<Incarnation>,
-    /// The members that each node has found when it started.
-    pub earlier_members: BTreeMap<Incarnation, Vec<Incarnation>>,
     /// Nodes to which owners sent publications.
     pub delivery_targets: Vec<Incarnation>,
     /// Nodes that were notified of a new owner.
@@ -117,7 +116,7 @@ pub struct Mesh {
     pub copies: u8,
     /// One side of a network partition: these nodes reach only each other.
     pub partitioned: Vec<Incarnation>,
-    /// The stable membership, with `partition = "majority"`.
+    /// The stable membership. Without it, each view is its own.
     pub stable_membership: Option<Vec<Incarnation>>,
     /// The seeds of all nodes.
     pub seeds: Vec<Incarnation>,
@@ -155,7 +154,6 @@ impl Mesh {
             scripts: vec![],
             drained: vec![],
             caught_up: BTreeSet::new(),
-            earlier_members: BTreeMap::new(),
             delivery_targets: vec![],
             announced_to: vec![],
             copies: config.settings.copies,
@@ -194,6 +192,8 @@ impl Mesh {
         let live: BTreeSet<_> = others.collect();
         let absent = self.seeds.iter().filter(|seed| !nodes.contains(seed));
         let copies = self.copies;
+        let names = |nodes: &[_]| sorted(nodes.iter().map(|node| NameHash::of(&name(*node))));
+        let members = self.stable_membership.as_deref().map(names);
         ClusterState {
             names: live.iter().map(|node| (*node, name(*node))).collect(),
             absent: absent.map(|seed| name(*seed).to_string()).collect(),
@@ -206,9 +206,8 @@ impl Mesh {
             protocol_version: PROTOCOL_MAX,
             serving,
             zones: self.zones.clone(),
-            memberships: self.stable_membership.as_ref().map(|stable| {
-                [stable.iter().map(|node| NameHash::of(&name(*node))).collect()].into()
-            }),
+            has_quorum: members.as_ref().is_none_or(|members| is_majority(&names(nodes), members)),
+            memberships: members.into_iter().collect(),
             ..ClusterState::default()
         }
     }
@@ -220,10 +219,6 @@ impl Mesh {
             cluster_state.live.insert(*node);
             cluster_state.names =
                 cluster_state.live.iter().map(|node| (*node, name(*node))).collect();
-            let earlier = self.earlier_members.get(node).into_iter().flatten();
-            cluster_state.earlier_members = earlier
-                .map(|&incarnation| NodeId { name: name(incarnation), incarnation })
-                .collect();
             self.inject(*node, Event::ClusterState(Arc::new(cluster_state)));
         }
     }

@@ -13,7 +13,6 @@ use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::PeerFrame;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{ScriptJob, ScriptResult, ValueKey, ValueSettings, ValueState};
-use orbweb_replication::IncomingPrepare;
 use orbweb_replication::ReplicationReport;
 use orbweb_slots::disk::DiskState;
 use orbweb_slots::memory::MemoryUsage;
@@ -253,13 +252,12 @@ impl StateMachine {
             counter.record(&frame);
         }
         let frame = match frame {
-            PeerFrame::Prepare { claim, attempt, slots, live_hash } => {
+            PeerFrame::Prepare { ref slots, .. } => {
                 let interests = self.router.interests();
                 let interest = |slot: Slot| interests.for_slot(slot);
                 let local_interest =
-                    LocalInterest { interest, has_waiters: self.router.awaits_owner(&slots) };
-                let prepare = IncomingPrepare { from, claim, attempt, ranges: &slots, live_hash };
-                return self.ownership.handle_prepare(prepare, local_interest, now, out);
+                    LocalInterest { interest, has_waiters: self.router.awaits_owner(slots) };
+                return self.ownership.handle_prepare(from, frame, local_interest, now, out);
             }
             PeerFrame::Replicate { tails } => {
                 let interests = self.router.interests();
@@ -267,8 +265,9 @@ impl StateMachine {
                     |slot: Slot, channel: &Channel| interests.awaits_position(slot, channel);
                 return self.ownership.handle_replicate(from, tails, awaits_position, now, out);
             }
-            PeerFrame::Owned { slots, is_preferred_owner } => {
-                self.ownership.handle_owned(from, &slots, is_preferred_owner, now, out);
+            PeerFrame::Owned { ref slots, .. } => {
+                let slots = slots.clone();
+                self.ownership.handle(from, frame, now, out);
                 let mut context = context(self.slots, &self.ownership, now, out, actions);
                 return self.router.handle_owned(from, &slots, &mut context);
             }
@@ -339,7 +338,7 @@ impl StateMachine {
         // With no other member up or joining, there is no node to hand over to. But members that became unreachable
         // recently may only be stalled, or this node was stalled itself.
         let members_may_return = self.ownership.has_missing_members(now);
-        let mut members = cluster_state.view.members().iter().chain(&cluster_state.joining);
+        let mut members = cluster_state.view.storing().chain(&cluster_state.joining);
         let has_peers =
             members_may_return || members.any(|member| member.id.incarnation != self.me);
         let roles = self.ownership.roles();
@@ -378,7 +377,6 @@ impl StateMachine {
             owned_ranges: roles.ranges,
             slots_claiming: roles.claiming,
             is_catching_up: self.ownership.is_catching_up(),
-            has_forgotten_earlier_members: self.ownership.has_forgotten_earlier_members(),
             streams: usage.streams,
             pending: (self.router.operations.len() + self.router.queries.len()) as u64,
             parked,

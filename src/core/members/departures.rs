@@ -1,11 +1,14 @@
 //! Tracks departed nodes, as observed by this node and reported by others. A node that failed recently may come back
 //! with data that no node here has.
+mod outage;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::state::ClusterState;
 use orbweb_primitives::frames::FailedMember;
 use orbweb_primitives::ids::Incarnation;
 use orbweb_primitives::time::Millis;
+pub use outage::Outage;
 
 /// How long a failed node counts as one that may come back with unknown data.
 pub const REJOIN_WINDOW_MS: u64 = 5_000;
@@ -37,6 +40,8 @@ pub struct Departures {
     absent_since: BTreeMap<Incarnation, Millis>,
     /// Requesters that weren't alive at the last scan.
     suspected: BTreeSet<Incarnation>,
+    /// The members that may have all replicas of some slots.
+    pub outage: Outage,
 }
 
 /// Until when unreachable nodes may come back with data that a slot's new owner doesn't have.
@@ -67,6 +72,11 @@ impl Departures {
         let was_member = cluster.view.contains(node);
         let departure = Departure { at: now, was_member, heard_at: None, first_reported_at: None };
         self.observed.insert(node, departure);
+
+        let member = cluster.view.members().iter().find(|it| it.id.incarnation == node);
+        if let Some(member) = member.filter(|it| it.weight > 0) {
+            self.outage.record_failure(member.id.name.clone(), now);
+        }
     }
 
     /// Records that frames of a node have arrived. After a partition, they may arrive before its gossip.
@@ -101,6 +111,9 @@ impl Departures {
         self.observed.retain(|node, departure| is_retained(node, departure.at));
         self.reported.retain(|node, at| is_retained(node, *at));
         self.absent_since.retain(|node, _| !cluster.is_live(*node));
+
+        let replicas = self.min_replicas(cluster.replication_factor(), now);
+        self.outage.update(&cluster.view, replicas, now);
     }
 
     /// Whether this node saw another one depart and hasn't seen it since. Old departures are discarded only when the

@@ -16,35 +16,34 @@ orbweb_primitives::rules! {
     DetectOwnStall = "detect-own-stall",
     /// After a full cluster restart, a node waits for the others before it uses the data on its disk.
     WaitForOthers = "wait-for-others",
-    /// A joining node immediately counts towards the quorum: a node that serves with too few replicas must see half of
-    /// the counted nodes.
-    JoiningNodesCount = "joining-nodes-count",
-    /// With `partition = "serve"`, a new node takes the place of a missing member.
-    ReplaceMissingMembers = "replace-missing-members",
-    /// With `partition = "majority"`, the members agree on that at once.
+    /// A new node takes the place of a missing member at once.
     ReplaceMissingVoters = "replace-missing-voters",
-    /// Nodes that remember no membership have a majority only if they outnumber the seeds that they don't see.
-    OutnumberSeeds = "outnumber-seeds",
+    /// Nodes that remember no membership found one only when all their seeds answer.
+    AllSeedsAnswer = "all-seeds-answer",
+    /// Such a node without seeds first waits for the peers of an earlier run.
+    WaitForDialers = "wait-for-dialers",
+    /// An empty disk doesn't have the vote of the member whose name it has.
+    VoteBelongsToDisk = "vote-belongs-to-disk",
+    /// A node becomes a member only when its disk has a vote.
+    VoteBeforeMember = "vote-before-member",
+    /// While several members stop, the membership stays as it is.
+    StopTogether = "stop-together",
     /// While members are missing, a restarted node doesn't count towards a majority.
     RestartedDontVote = "restarted-dont-vote",
     /// Nodes that remember no membership have a majority only if they are as many as `bootstrap_expect`.
     BootstrapExpect = "bootstrap-expect",
     /// Nodes without votes start no cluster without a majority of the member set that they have witnessed.
     CountWitnessed = "count-witnessed",
-    /// A node that restarts before it has joined remembers the members that it had found.
-    StoreEarlierMembers = "store-earlier-members",
-    /// A starting node learns the members that its peers have found.
-    AdoptEarlierMembers = "adopt-earlier-members",
-    /// A joining node that has seen the whole cluster counts it, however small it is.
-    CountSmallCluster = "count-small-cluster",
+    /// A node that restarts before it has a vote remembers that set.
+    StoreWitnessed = "store-witnessed",
+    /// A starting node learns the set that its peers have witnessed.
+    AdoptWitnessed = "adopt-witnessed",
     /// A new member set counts alone only once the nodes that know it have a majority of each earlier one.
     JointMajority = "joint-majority",
     /// A node with a disk accepts a new member set only once it has stored it.
     StoreMembership = "store-membership",
     /// A member with a disk stays in the membership if its removal doesn't make the majority smaller.
     RetainMembers = "retain-members",
-    /// A node without a stable membership takes over from a leaving one.
-    SucceedLeavingNode = "succeed-leaving-node",
     /// A node counts towards the majority of an owner only after it has joined.
     JoinBeforeCounting = "join-before-counting",
     /// A node acknowledges with fewer replicas only if it sees half of the members.

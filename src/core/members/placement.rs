@@ -156,7 +156,7 @@ impl Ring {
             indexes.iter().map(|index| if is_chosen(index) { *index } else { NO_NODE }).collect()
         };
         let (active, standby) = (indexes_where(false), indexes_where(true));
-        let active_len = nodes.len() - view.standby().len();
+        let active_len = view.active().count();
         let has_two_zones = !zones.is_empty() && zones.span_two(view.active());
         let mut table = Vec::with_capacity(self.first_vnodes.len());
         for slots in self.first_vnodes.chunk_by(|one, next| one == next) {
@@ -164,7 +164,11 @@ impl Ring {
             let clockwise = || from.iter().chain(before).map(|node| usize::from(*node));
             let mut row = [NO_NODE; PREFERENCE_LIST_LEN];
             fill_row(&mut row, clockwise().map(|node| active[node]), 0..active_len);
-            fill_row(&mut row, clockwise().map(|node| standby[node]), active_len..nodes.len());
+            fill_row(
+                &mut row,
+                clockwise().map(|node| standby[node]),
+                active_len..view.storing_len(),
+            );
             if has_two_zones {
                 include_second_zone(&mut row, clockwise().map(|node| active[node]), &nodes, zones);
             }
@@ -203,7 +207,7 @@ fn sorted_vnodes(nodes: &[(NodeName, u16)]) -> Vec<VirtualNode> {
     let mut vnodes = Vec::new();
     let mut hash_input = Vec::new();
     for ((name, weight), node) in nodes.iter().zip(0..NO_NODE) {
-        for vnode_number in 0..VNODES_PER_WEIGHT * u32::from(*weight).max(1) {
+        for vnode_number in 0..VNODES_PER_WEIGHT * u32::from(*weight) {
             hash_input.clear();
             hash_input.extend_from_slice(name.as_str().as_bytes());
             hash_input.push(0);

@@ -1,31 +1,31 @@
 //! The membership of a node: the stored set of members that it counts. Startup, status and the state machines all use
-//! the [`Verdict`] of [`Quorum::observe`], which applies [`decide`] to that set. This module reads no clock.
+//! the [`Verdict`] of [`Quorum::observe`], which applies the rules of [`crate::serving`] to that set. This module reads
+//! no clock.
 //!
 //! The set follows the view: nodes that join or leave at once, and missing ones when a new node replaces them, or after
-//! 10 s. With `partition = "majority"`, the nodes agree on each change (`quorum/consensus.rs`). Otherwise each side of a
-//! partition may have to go on alone, so each node makes the change by itself (`quorum/local.rs`).
-//! Before a node has joined, it remembers the members that it has found (`quorum/earlier.rs`, or `witness` in
-//! `quorum/consensus.rs`).
+//! 10 s. A majority agrees on each change (`quorum/consensus.rs`), so a side without a quorum keeps its set.
 mod consensus;
-mod earlier;
-mod local;
+mod leavers;
 
 use std::collections::BTreeSet;
 
 use crate::mutant::{Rule, is_disabled};
 use crate::names::{contains, sorted};
 use crate::serving::{
-    DEGRADED_AFTER_MS, Decision, MemberSets, Policy, Serving, Side, WaitReason, decide,
+    DEGRADED_AFTER_MS, Decision, MemberSets, Policy, Serving, Side, WaitReason, check_quorum,
+    decide,
 };
 use crate::view::View;
-pub use earlier::EARLIER_MEMBERS_MAX;
-use earlier::EarlierMembers;
+use leavers::RecentLeavers;
 use orbweb_primitives::ids::{Incarnation, NodeId, NodeName};
 pub use orbweb_primitives::membership::{MemberSet, Membership, NameHash, Names};
 use orbweb_primitives::time::Millis;
 
 /// How long the view must stay unchanged before missing members are removed.
 pub const STABLE_AFTER_MS: u64 = 10_000;
+/// How long a node without seeds waits before it founds a cluster. It may have lost its disk, and then its former peers
+/// dial it within this time.
+pub const DIALERS_WAIT_MS: u64 = 3_000;
 /// Maximum number of names in all sets of a node together: the gossip codec would corrupt a value longer than 64 KiB.
 /// A node that would have to remember more doesn't serve.
 pub const NAMES_MAX: usize = 7_000;
@@ -49,23 +49,36 @@ pub enum Durability {
 /// The state of a node's quorum, as it gossips it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct QuorumState {
-    /// It has no sets if the node has another `partition` setting, or hasn't served since it lost its memory.
+    /// It has no sets if the node hasn't been part of a quorum since it lost its memory.
     pub membership: Membership,
     /// Whether the node's disk has the membership.
     pub durability: Durability,
     /// The name under which the node is a member, if it has restarted with its disk under a new one.
     pub former_name: Option<NameHash>,
-    /// Without `majority`, the members that it counts and doesn't see. A node that joins counts them, too.
-    pub missing: Names,
-    /// Without `majority`, how many members the cluster may have before a new one replaces a missing one. `None` from
-    /// release 0.6.
-    pub size: Option<u16>,
+    /// Whether the node agrees to no membership: it runs release 0.7 with `partition = "serve"`.
+    pub abstains: bool,
 }
 
 impl QuorumState {
-    /// Whether the node counts towards a majority.
+    /// Whether the node has agreed to a membership.
     pub fn remembers(&self) -> bool {
         !self.membership.sets.is_empty()
+    }
+
+    /// Whether it counts towards a majority. One that abstains does so by its name, as in its own release: otherwise any
+    /// failure during an upgrade would stop the values.
+    fn has_vote(&self) -> bool {
+        self.remembers() || self.abstains || is_disabled(Rule::RestartedDontVote)
+    }
+
+    /// Whether it would store a vote, and has none.
+    fn is_blank(&self) -> bool {
+        self.keeps_votes() && !self.remembers()
+    }
+
+    /// Whether a vote of the node outlasts its restart.
+    fn keeps_votes(&self) -> bool {
+        self.durability != Durability::Memory && !self.abstains
     }
 }
 
@@ -145,17 +158,20 @@ pub struct Verdict {
     pub members: MemberSets,
     /// The decision for the nodes that are in the view or leaving it.
     pub decision: Decision,
+    /// Whether they have a quorum.
+    pub has_quorum: bool,
     /// This node's current mode. It follows the decision, except during a stall and for the first seconds of `Degraded`.
     pub serving: Serving,
     /// Whether those nodes are less than half of the members.
     pub is_minority: bool,
     /// Whether the live nodes can't serve without missing members, even when they have all started.
     pub is_blocked: bool,
+    /// Whether they will have no quorum then.
+    pub lacks_voters: bool,
     /// The members on this node's disk that it hasn't seen with their data since it started.
     pub unseen: BTreeSet<NodeName>,
-    /// Without `majority`, the members that this node found when it started, until [`Quorum::forget_earlier_members`].
-    /// They may be gone, with the only replicas of the cluster's data.
-    pub earlier_members: Vec<NodeId>,
+    /// The live nodes that have a disk.
+    pub with_disk: BTreeSet<Incarnation>,
 }
 
 impl Verdict {
@@ -166,13 +182,8 @@ impl Verdict {
     }
 
     /// Whether the setting `partition` lets this node serve.
-    pub fn has_majority(&self) -> bool {
-        !self.needs_majority || is_quorum(self.decision)
-    }
-
-    /// With `partition = "majority"`, the sets of which claims and registrations need a majority.
-    pub fn majority_sets(&self) -> Option<BTreeSet<Names>> {
-        self.needs_majority.then(|| self.members.sets.clone())
+    pub fn satisfies_partition(&self) -> bool {
+        !self.needs_majority || self.has_quorum
     }
 }
 
@@ -185,25 +196,17 @@ pub struct Quorum {
     saved: Option<BTreeSet<MemberSet>>,
     /// See [`QuorumState::former_name`].
     former_name: Option<NameHash>,
-    /// See [`QuorumState::missing`].
-    missing: Names,
-    /// See [`QuorumState::size`].
-    size: Option<u16>,
     /// See [`Verdict::unseen`].
     unseen: BTreeSet<NodeName>,
-    earlier: EarlierMembers,
     /// See [`Membership::witnessed`].
     witnessed: Names,
     /// Missing members that an operator has removed.
     forgotten: BTreeSet<NameHash>,
-    /// The nodes that were joining at the last observation.
-    joining: Names,
-    /// The members that have vanished while they joined.
-    failed_joiners: Names,
+    leavers: RecentLeavers,
     had_peer: bool,
-    /// Whether this node has seen running nodes while it was starting.
-    has_found_cluster: bool,
-    /// The last view that was allowed to serve, the latest set, and since when both have been unchanged.
+    /// The time of the first observation.
+    started_at: Option<Millis>,
+    /// The last view that had a quorum, the latest set, and since when both have been unchanged.
     unchanged: Option<(Names, MemberSet, Millis)>,
     /// From when this node may serve with fewer replicas, while the decision is `Degraded`.
     degraded_at: Option<Millis>,
@@ -225,24 +228,15 @@ impl Quorum {
     ) -> Self {
         let names = stored.names_with(knew.iter().copied());
         let had_peer = names.len() > 1;
-        let membership = match self.policy.needs_majority && stored.is_agreed() {
-            true => stored.clone(),
-            false => Membership::local(names),
-        };
-
-        // The setting `partition` may have changed.
-        let (earlier, witnessed) = match self.policy.needs_majority {
-            _ if is_disabled(Rule::StoreEarlierMembers) => Default::default(),
-            true => (EarlierMembers::default(), stored.witnessed.clone()),
-            false => (EarlierMembers::restore(&stored.earlier), Names::new()),
-        };
+        let membership = if stored.is_agreed() { stored.clone() } else { Membership::local(names) };
+        let witnessed =
+            if is_disabled(Rule::StoreWitnessed) { Names::new() } else { stored.witnessed.clone() };
 
         Self {
             membership,
             saved: Some(stored.sets.clone()),
             former_name: former_name.map(NameHash::of),
             unseen: knew.into_iter().cloned().collect(),
-            earlier,
             witnessed,
             had_peer,
             ..self
@@ -256,7 +250,7 @@ impl Quorum {
 
     /// Whether only the seeds indicate the size of a new cluster.
     pub fn counts_seeds(&self) -> bool {
-        self.policy.needs_majority && self.policy.bootstrap_expect.is_none()
+        self.policy.bootstrap_expect.is_none()
     }
 
     /// The state to gossip.
@@ -264,36 +258,26 @@ impl Quorum {
         // Other nodes would take any set for a vote.
         let membership = match self.membership.is_agreed() {
             true => self.membership.clone(),
-            false => self.with_found_members(Membership::default()),
+            false => self.with_witnessed(Membership::default()),
         };
         let durability = match &self.saved {
             None => Durability::Memory,
             Some(saved) if membership.sets.is_subset(saved) => Durability::Saved,
             Some(_) => Durability::Unsaved,
         };
-        QuorumState {
-            membership,
-            durability,
-            former_name: self.former_name,
-            missing: self.missing.clone(),
-            size: self.size,
-        }
+        QuorumState { membership, durability, former_name: self.former_name, abstains: false }
     }
 
     /// The membership to write to the disk.
     pub fn to_save(&self) -> Membership {
         match self.saved {
-            Some(_) => self.with_found_members(self.membership.clone()),
+            Some(_) => self.with_witnessed(self.membership.clone()),
             None => Membership::default(),
         }
     }
 
-    fn with_found_members(&self, membership: Membership) -> Membership {
-        Membership {
-            earlier: self.earlier.members(),
-            witnessed: self.witnessed.clone(),
-            ..membership
-        }
+    fn with_witnessed(&self, membership: Membership) -> Membership {
+        Membership { witnessed: self.witnessed.clone(), ..membership }
     }
 
     /// Records that the disk has this membership.
@@ -303,15 +287,10 @@ impl Quorum {
         }
     }
 
-    /// Removes a missing member without the usual delay, as soon as this node may serve.
+    /// Removes a missing member without the usual delay, as soon as this node has a quorum.
     pub fn forget(&mut self, name: &NodeName) {
         self.unseen.remove(name);
         self.forgotten.insert(NameHash::of(name));
-    }
-
-    /// Forgets the earlier members, because replication no longer needs their data.
-    pub fn forget_earlier_members(&mut self) {
-        self.earlier.clear();
     }
 
     /// Makes the live nodes the whole cluster, without asking a majority. Only an operator can know that the others
@@ -319,10 +298,7 @@ impl Quorum {
     pub fn recover(&mut self, live: &[Peer<'_>]) {
         self.unseen.clear();
         self.had_peer = live.len() > 1;
-        self.membership = match self.policy.needs_majority {
-            true => consensus::recovered(&self.membership, live),
-            false => Membership::local(sorted(live.iter().map(Peer::name))),
-        };
+        self.membership = consensus::recovered(&self.membership, live);
     }
 
     /// Processes an observation. Call this whenever it changes, and about every 100 ms to drive the timers.
@@ -332,38 +308,42 @@ impl Quorum {
             live: &with_state(observation.live, observation.me, &own),
             ..observation
         };
-        let is_first_contact = !self.had_peer;
         self.had_peer |= observation.live.len() > 1;
+        self.leavers.observe(now, observation.live);
 
-        let Count { members, decision, live_members } = match self.policy.needs_majority {
-            true => self.count_by_consensus(now, observation),
-            false => self.count_locally(now, observation, is_first_contact),
+        let uptime_ms = now.since(*self.started_at.get_or_insert(now));
+        let is_new = self.membership.sets.is_empty() && !observation.has_seeds;
+        let present = Side {
+            awaits_dialers: is_new && uptime_ms < DIALERS_WAIT_MS,
+            ..self.present_side(observation)
         };
+        let Count { members, decision, has_quorum, live_members } =
+            self.count(now, observation, &present);
 
-        let present = self.present_side(observation);
+        let live = self.side(observation.live.iter(), observation);
+        let with_disk = observation.live.iter().filter(|it| it.state.keeps_votes());
         let mut verdict = Verdict {
             needs_majority: self.policy.needs_majority,
             decision,
+            has_quorum,
             serving: self.serving(now, observation, decision, &present, &members),
-            is_minority: !present.has_half(&members),
-            is_blocked: self.is_blocked(&live_members, observation),
+            is_minority: !has_quorum && !present.has_half(&members),
+            is_blocked: self.is_blocked(&live_members, &live, observation.copies),
+            lacks_voters: check_quorum(&live_members, &live, self.policy)
+                == Err(WaitReason::NoMajority),
             members: if members.are_agreed { members } else { live_members },
             unseen: BTreeSet::new(),
-            earlier_members: self.earlier.members(),
+            with_disk: with_disk.map(|peer| peer.id.incarnation).collect(),
         };
         self.update_unseen(observation, &verdict);
         verdict.unseen.clone_from(&self.unseen);
-
-        if verdict.serving.is_allowed() && observation.view.contains(observation.me) {
-            self.earlier.close();
-        }
         verdict
     }
 
     /// The nodes that are in the view or leaving it.
     fn present_side(&self, observation: Observation<'_>) -> Side {
         let present = observation.live.iter().filter(|peer| observation.is_present(peer));
-        Side { replicas: observation.view.len(), ..self.side(present, observation) }
+        Side { replicas: observation.view.storing_len(), ..self.side(present, observation) }
     }
 
     fn side<'a>(
@@ -371,26 +351,28 @@ impl Quorum {
         peers: impl Iterator<Item = &'a Peer<'a>> + Clone,
         observation: Observation<'_>,
     ) -> Side {
-        let voters = peers
-            .clone()
-            .filter(|peer| peer.state.remembers() || is_disabled(Rule::RestartedDontVote));
+        let names_if = |is_included: fn(&QuorumState) -> bool| {
+            sorted(peers.clone().filter(|peer| is_included(peer.state)).map(Peer::name))
+        };
         Side {
-            names: sorted(peers.clone().map(Peer::name)),
-            voters: sorted(voters.map(Peer::name)),
+            names: names_if(|_| true),
+            voters: names_if(QuorumState::has_vote),
+            blank: names_if(QuorumState::is_blank),
             former_names: sorted(peers.clone().filter_map(|peer| peer.state.former_name)),
+            has_abstainer: peers.clone().any(|peer| peer.state.abstains),
             replicas: peers.count(),
             has_seeds: observation.has_seeds,
             missing_seeds: observation.missing_seeds,
             had_peer: self.had_peer,
+            awaits_dialers: false,
         }
     }
 
-    fn is_blocked(&self, members: &MemberSets, observation: Observation<'_>) -> bool {
-        let live = self.side(observation.live.iter(), observation);
-        match decide(members, &live, self.policy, observation.copies) {
+    fn is_blocked(&self, members: &MemberSets, live: &Side, copies: u8) -> bool {
+        match decide(members, live, self.policy, copies) {
             Decision::Wait(WaitReason::NoMajority) => true,
             Decision::Wait(WaitReason::LessThanHalf | WaitReason::TooFewReplicas) => {
-                !live.has_all(members)
+                live.missing(members).next().is_some()
             }
             _ => false,
         }
@@ -418,7 +400,8 @@ impl Quorum {
             Decision::Degraded if present.is_standalone() => Serving::Standalone,
             Decision::Degraded => {
                 // Members that have announced their departure aren't waited for.
-                let is_complete = !members.sets.is_empty() && present.has_all(members);
+                let is_complete = !members.sets.is_empty()
+                    && present.missing(members).all(|name| self.leavers.contains(name));
                 let from =
                     if is_complete { now } else { degraded_at.unwrap_or(now + DEGRADED_AFTER_MS) };
                 self.degraded_at = Some(from);
@@ -453,22 +436,16 @@ impl Quorum {
 struct Count {
     members: MemberSets,
     decision: Decision,
+    has_quorum: bool,
     /// The members that will count when all live nodes have started.
     live_members: MemberSets,
-}
-
-/// With `partition = "majority"`, whether a side with this decision has the majority.
-fn is_quorum(decision: Decision) -> bool {
-    matches!(
-        decision,
-        Decision::Serve | Decision::Degraded | Decision::Wait(WaitReason::TooFewReplicas)
-    )
 }
 
 fn member_sets(membership: &Membership) -> MemberSets {
     MemberSets {
         sets: membership.sets.iter().map(|set| set.names.clone()).collect(),
         are_agreed: membership.is_agreed(),
+        are_established: membership.sets.last().is_some_and(MemberSet::is_established),
     }
 }
 

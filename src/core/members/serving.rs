@@ -1,11 +1,12 @@
-//! The one rule for whether some nodes may serve. [`decide`] is pure: [`crate::quorum`] calls it for the running nodes,
-//! and for those that are still starting.
+//! The two rules for the nodes on one side of a network partition. [`decide`] says whether they may *serve* channels and
+//! users, which several sides may do at once. [`check_quorum`] says whether they may also serve values, which only one
+//! side may. Both are pure: [`crate::quorum`] calls them for the running nodes, and for those that are still starting.
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use crate::mutant::{Rule, is_disabled};
-use crate::names::{Names, contains, count_in, is_majority};
+use crate::names::{NameHash, Names, contains, count_in, is_majority};
 pub use orbweb_primitives::serving::Serving;
 
 /// How long a node waits for missing members before it acknowledges with fewer replicas. A paused process or a
@@ -29,11 +30,11 @@ pub enum DegradedPolicy {
 /// The settings that decide which nodes are enough.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Policy {
-    /// Whether the setting `partition` is `majority`.
+    /// Whether the setting `partition` is `majority`, so that only a side with a quorum serves.
     pub needs_majority: bool,
     /// The setting `degraded`.
     pub degraded: DegradedPolicy,
-    /// With `majority`, how many nodes that remember nothing may start a cluster.
+    /// How many nodes that remember nothing may found a cluster. `None`: all their seeds must answer.
     pub bootstrap_expect: Option<usize>,
 }
 
@@ -44,6 +45,8 @@ pub struct MemberSets {
     pub sets: BTreeSet<Names>,
     /// Whether a majority has agreed on them. Otherwise they are this node's own record.
     pub are_agreed: bool,
+    /// See [`MemberSet::is_established`](crate::quorum::MemberSet::is_established).
+    pub are_established: bool,
 }
 
 /// The nodes on one side of a network partition.
@@ -53,6 +56,8 @@ pub struct Side {
     pub names: Names,
     /// Those that remember their votes.
     pub voters: Names,
+    /// Those that have a disk, and no vote on it.
+    pub blank: Names,
     /// The names under which their disks were written, where those differ.
     pub former_names: Names,
     /// How many of them can store replicas.
@@ -63,6 +68,10 @@ pub struct Side {
     pub missing_seeds: usize,
     /// Whether it has ever known another node.
     pub had_peer: bool,
+    /// Whether it has just started without seeds or members. The peers of an earlier run may be about to dial it.
+    pub awaits_dialers: bool,
+    /// Whether one of them abstains. It runs release 0.7, in a cluster that is being upgraded.
+    pub has_abstainer: bool,
 }
 
 /// Whether a side may claim slots and acknowledge writes.
@@ -76,12 +85,12 @@ pub enum Decision {
     Wait(WaitReason),
 }
 
-/// Why a side doesn't serve.
+/// Why a side doesn't serve, or has no quorum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WaitReason {
     /// No node is up, or a new node hasn't found its seeds.
     NoCluster,
-    /// Its nodes remember no cluster, and are too few to start one.
+    /// Its nodes remember no cluster, and may not found one yet.
     Bootstrap,
     /// It lacks a majority of the members.
     NoMajority,
@@ -97,23 +106,32 @@ impl Default for Decision {
     }
 }
 
-/// Decides whether a side may serve with the replication factor `copies`.
-pub fn decide(members: &MemberSets, side: &Side, policy: Policy, copies: u8) -> Decision {
-    // A node that served before it has found its seeds would start a second, empty cluster.
-    let awaits_seeds = members.sets.is_empty() && side.has_seeds && !side.had_peer;
-    if side.replicas == 0 || awaits_seeds {
-        return Decision::Wait(WaitReason::NoCluster);
+/// Checks whether a side has a quorum. Two majorities share a node, so two sides can't grant the same lock.
+///
+/// # Errors
+/// With the reason why it has none.
+pub fn check_quorum(members: &MemberSets, side: &Side, policy: Policy) -> Result<(), WaitReason> {
+    if !side.has_found_cluster(members) {
+        return Err(WaitReason::NoCluster);
+    }
+    if !members.sets.iter().all(|set| side.has_majority(set, members)) {
+        return Err(WaitReason::NoMajority);
     }
 
-    if policy.needs_majority {
-        // Two majorities share a node, so two sides can't grant the same lock.
-        if !members.sets.iter().all(|set| side.has_majority(set, members.are_agreed)) {
-            return Decision::Wait(WaitReason::NoMajority);
-        }
-        // Nodes without votes may be a minority that has restarted empty.
-        if !members.are_agreed && !side.may_bootstrap(policy) {
-            return Decision::Wait(WaitReason::Bootstrap);
-        }
+    // Nodes without votes may be a minority that has restarted empty.
+    if !members.are_agreed && !side.may_found_cluster(policy) {
+        return Err(WaitReason::Bootstrap);
+    }
+    Ok(())
+}
+
+/// Decides whether a side may serve with the replication factor `copies`.
+pub fn decide(members: &MemberSets, side: &Side, policy: Policy, copies: u8) -> Decision {
+    let quorum = check_quorum(members, side, policy);
+    if let Err(reason) = quorum
+        && (policy.needs_majority || reason == WaitReason::NoCluster)
+    {
+        return Decision::Wait(reason);
     }
 
     if side.replicas >= usize::from(copies) {
@@ -121,8 +139,7 @@ pub fn decide(members: &MemberSets, side: &Side, policy: Policy, copies: u8) -> 
     }
 
     // With less than half, a node would acknowledge writes alone while the rest of its cluster serves.
-    let has_half =
-        policy.needs_majority || side.has_half(members) || is_disabled(Rule::DegradedNeedsHalf);
+    let has_half = quorum.is_ok() || side.has_half(members) || is_disabled(Rule::DegradedNeedsHalf);
     match policy.degraded {
         _ if side.is_standalone() => Decision::Degraded,
         DegradedPolicy::Refuse => Decision::Wait(WaitReason::TooFewReplicas),
@@ -137,26 +154,39 @@ impl Side {
         !self.has_seeds && !self.had_peer
     }
 
-    /// Whether it has at least half of the members. It doesn't if they are unknown.
+    /// A node that served before it has found its seeds would start a second, empty cluster.
+    fn has_found_cluster(&self, members: &MemberSets) -> bool {
+        let awaits_seeds = members.sets.is_empty() && self.has_seeds && !self.had_peer;
+        self.replicas > 0 && !awaits_seeds
+    }
+
+    /// Whether it has at least half of the members, counting its own nodes as such. It doesn't if they are unknown.
     pub(super) fn has_half(&self, members: &MemberSets) -> bool {
-        !members.sets.is_empty()
-            && members.sets.iter().all(|set| 2 * self.count_disks(set) >= set.len())
+        let outnumbers_missing =
+            |set: &Names| self.names.len() + self.count_disks(set) >= set.len();
+        !members.sets.is_empty() && members.sets.iter().all(outnumbers_missing)
     }
 
-    /// Whether no member is missing.
-    pub(super) fn has_all(&self, members: &MemberSets) -> bool {
-        members.sets.iter().all(|set| self.count_disks(set) == set.len())
+    /// The members that aren't here.
+    pub(super) fn missing<'a>(
+        &'a self,
+        members: &'a MemberSets,
+    ) -> impl Iterator<Item = &'a NameHash> {
+        members.sets.iter().flatten().filter(|name| !self.has_disk_of(name))
     }
 
-    /// How many members are here, under their own names or new ones.
+    /// Whether a member is here, under its own name or a new one.
+    fn has_disk_of(&self, name: &NameHash) -> bool {
+        contains(&self.names, name) || contains(&self.former_names, name)
+    }
+
     fn count_disks(&self, set: &Names) -> usize {
-        set.iter()
-            .filter(|name| contains(&self.names, name) || contains(&self.former_names, name))
-            .count()
+        set.iter().filter(|name| self.has_disk_of(name)).count()
     }
 
-    fn has_majority(&self, set: &Names, is_agreed: bool) -> bool {
-        if !is_agreed || !self.former_names.is_empty() && is_disabled(Rule::VoteNeedsConsent) {
+    fn has_majority(&self, set: &Names, members: &MemberSets) -> bool {
+        let is_renamed = !self.former_names.is_empty();
+        if !members.are_agreed || is_renamed && is_disabled(Rule::VoteNeedsConsent) {
             return 2 * self.count_disks(set) > set.len();
         }
 
@@ -166,18 +196,26 @@ impl Side {
             return true;
         }
 
-        // They count if no member is missing, and a majority has its own names: two halves could each have copies of the
-        // other. Nodes that all have new names take no node from the cluster of their originals.
+        // The disk that has the vote of a blank node's name may be running on another side.
+        let has_blank = members.are_established && count_in(&self.blank, set) > 0;
+        if has_blank && !is_disabled(Rule::VoteBelongsToDisk) {
+            return false;
+        }
+
+        // The others count if no member is missing, and a majority has its own names: two halves could each have copies of
+        // the other. Nodes that all have new names take no node from the cluster of their originals.
         let with_own_name = count_in(&self.names, set);
         self.count_disks(set) == set.len() && (2 * with_own_name > set.len() || with_own_name == 0)
     }
 
-    /// Whether nodes that remember nothing are a new cluster. Without `bootstrap_expect`, only the seeds indicate its
-    /// size.
-    fn may_bootstrap(&self, policy: Policy) -> bool {
+    /// Whether nodes that remember nothing are a new cluster. A seed that doesn't answer may be a member of the old one.
+    fn may_found_cluster(&self, policy: Policy) -> bool {
         match policy.bootstrap_expect {
-            Some(expected) => self.replicas >= expected || is_disabled(Rule::BootstrapExpect),
-            None => self.replicas > self.missing_seeds || is_disabled(Rule::OutnumberSeeds),
+            // That release has served with seeds that are long gone, and with any `bootstrap_expect`.
+            _ if self.has_abstainer => true,
+            Some(expected) => self.names.len() >= expected || is_disabled(Rule::BootstrapExpect),
+            None if self.awaits_dialers => is_disabled(Rule::WaitForDialers),
+            None => self.missing_seeds == 0 || is_disabled(Rule::AllSeedsAnswer),
         }
     }
 }

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::mutant::{Rule, is_disabled};
+use crate::names::{Names, count_in, is_majority, sorted};
 use crate::placement::Placement;
 use crate::serving::Serving;
 use crate::view::{Member, NameHash, View};
 use crate::zones::Zones;
-use orbweb_primitives::ids::{Incarnation, NodeId, NodeName, Slot};
+use orbweb_primitives::ids::{Incarnation, NodeName, Slot};
 
 /// Minimum number of nodes that an owner asks to confirm its ownership of a slot: one more than must respond.
 const GRANTORS_MIN: usize = 2;
@@ -43,18 +44,21 @@ pub struct ClusterState {
     pub names: BTreeMap<Incarnation, NodeName>,
     /// The zones of the live nodes.
     pub zones: Zones,
-    /// With `partition = "majority"`, the member sets of which a majority is needed.
-    pub memberships: Option<BTreeSet<Vec<NameHash>>>,
+    /// The member sets of which a majority is needed. There are none before a cluster is founded, and on a node that can
+    /// have no peers.
+    pub memberships: BTreeSet<Names>,
+    /// Whether the nodes that are in the view or leaving it have a quorum.
+    pub has_quorum: bool,
+    /// The live nodes that have a disk.
+    pub with_disk: BTreeSet<Incarnation>,
     /// Whether the view has less than half of the members.
     pub is_minority: bool,
     /// Nodes that may have the values of a slot whose replica set no node knows: the members on this node's disk that it
-    /// hasn't seen since, and with `partition = "majority"` but without `bootstrap_expect`, the missing seeds.
+    /// hasn't seen since, and without `bootstrap_expect`, the missing seeds.
     pub absent: Vec<String>,
     /// Whether this joining node expects nodes that are in none of these fields yet: it has links to them, or they are
     /// seeds that may still answer. They may be members.
     pub is_discovering: bool,
-    /// See [`Verdict::earlier_members`](crate::quorum::Verdict::earlier_members).
-    pub earlier_members: Vec<NodeId>,
 }
 
 impl ClusterState {
@@ -72,41 +76,35 @@ impl ClusterState {
         hash.digest()
     }
 
-    /// Whether the nodes that satisfy the predicate are a majority of each member set, or of the view if there
-    /// is none. A node that is still joining doesn't count: it may have restarted and lost a promise.
+    /// Whether this node has a quorum, and the nodes that satisfy the predicate are a majority of each member set. A node
+    /// that is still joining doesn't count: it may have restarted and lost a promise.
     pub fn is_majority(&self, is_counted: impl Fn(Incarnation) -> bool) -> bool {
         let has_joined = |node| self.view.contains(node) || is_disabled(Rule::JoinBeforeCounting);
-        self.meets_threshold(
-            |node| is_counted(node) && has_joined(node),
-            |counted, all| 2 * counted > all,
-        )
+        self.meets_threshold(|node| is_counted(node) && has_joined(node), is_majority)
     }
 
-    /// Whether all members satisfy the predicate.
+    /// Whether this node has a quorum, and all members satisfy the predicate.
     pub fn is_unanimous(&self, is_counted: impl Fn(Incarnation) -> bool) -> bool {
-        self.meets_threshold(is_counted, |counted, all| counted == all)
+        self.meets_threshold(is_counted, |counted, set| count_in(counted, set) == set.len())
     }
 
+    /// Without member sets, the view is the set.
     fn meets_threshold(
         &self,
         is_counted: impl Fn(Incarnation) -> bool,
-        is_enough: impl Fn(usize, usize) -> bool,
+        is_enough: impl Fn(&Names, &Names) -> bool,
     ) -> bool {
-        let Some(memberships) = self.memberships.as_ref().filter(|all| !all.is_empty()) else {
-            let counted =
-                self.view.members().iter().filter(|member| is_counted(member.id.incarnation));
-            return is_enough(counted.count(), self.view.len());
-        };
-        let counted = self.names.iter().filter(|(node, _)| is_counted(**node));
-        let counted: BTreeSet<NameHash> = counted.map(|(_, name)| NameHash::of(name)).collect();
-        memberships.iter().all(|names| {
-            is_enough(names.iter().filter(|name| counted.contains(name)).count(), names.len())
-        })
-    }
+        if !self.has_quorum {
+            return false;
+        }
 
-    /// Whether so many nodes are unreachable ([`Self::absent`]) that they may include all replicas of a slot.
-    pub fn may_miss_all_replicas(&self) -> bool {
-        self.absent.len() >= self.replication_factor()
+        let counted = self.names.iter().filter(|(node, _)| is_counted(**node));
+        let counted = sorted(counted.map(|(_, name)| NameHash::of(name)));
+        if self.memberships.is_empty() {
+            let view = self.view.members().iter().map(|member| NameHash::of(&member.id.name));
+            return is_enough(&counted, &sorted(view));
+        }
+        self.memberships.iter().all(|set| is_enough(&counted, set))
     }
 
     /// Whether a node is waiting to enter the view, or to return from standby.
@@ -137,7 +135,7 @@ impl ClusterState {
         } else {
             self.serving
         };
-        serving.required_replicas(self.copies, self.view.len())
+        serving.required_replicas(self.copies, self.view.storing_len())
     }
 
     /// Whether a write must be stored in two zones before it is acknowledged.

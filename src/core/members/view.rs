@@ -15,7 +15,8 @@ mod tests;
 pub struct Member {
     /// Name and incarnation; at most one incarnation of a name is in a view.
     pub id: NodeId,
-    /// Its share of the hash ring, from 1 to 64, in units of 256 virtual nodes.
+    /// Its share of the hash ring, up to 64, in units of 256 virtual nodes. 0 makes it a *witness*: it votes, and
+    /// stores no data.
     pub weight: u16,
 }
 
@@ -27,6 +28,7 @@ pub struct View {
     incarnations: Vec<Incarnation>,
     /// The members that are on standby, sorted.
     standby: Vec<Incarnation>,
+    storing_len: usize,
 }
 
 impl View {
@@ -41,7 +43,8 @@ impl View {
         let mut incarnations: Vec<Incarnation> =
             members.iter().map(|member| member.id.incarnation).collect();
         incarnations.sort_unstable();
-        Self { members, incarnations, standby: Vec::new() }
+        let storing_len = members.iter().filter(|member| member.weight > 0).count();
+        Self { members, incarnations, standby: Vec::new(), storing_len }
     }
 
     /// Puts these members on standby: they still count towards quorums, but come last in each preference list.
@@ -62,9 +65,19 @@ impl View {
         self.standby.binary_search(&node).is_ok()
     }
 
-    /// The members that aren't on standby, in the order of their names.
+    /// The members that can store data: all but the witnesses.
+    pub fn storing(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| member.weight > 0)
+    }
+
+    /// The number of those members.
+    pub fn storing_len(&self) -> usize {
+        self.storing_len
+    }
+
+    /// Those of them that aren't on standby, in the order of their names.
     pub fn active(&self) -> impl Iterator<Item = Incarnation> + '_ {
-        self.members.iter().map(|it| it.id.incarnation).filter(|node| !self.is_standby(*node))
+        self.storing().map(|it| it.id.incarnation).filter(|node| !self.is_standby(*node))
     }
 
     /// The members, sorted by name.

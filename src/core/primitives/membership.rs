@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub use crate::frames::Predecessor;
 use crate::frames::{KnownLoss, KnownReplicaSet, SlotRange};
-use crate::ids::{Epoch, NodeId, NodeName};
+use crate::ids::{Epoch, NodeName};
 
 /// A hash of a node's name, for the lists that members gossip. It is short because every node stores all lists.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -33,6 +33,30 @@ pub struct MemberSet {
     pub names: Names,
 }
 
+/// The bit of a version that marks an established set. The lower bits count changes.
+const ESTABLISHED: u64 = 1 << 31;
+/// A recovery raises the version by this much, so that it also replaces the sets of nodes that are missing.
+const RECOVERY: u64 = 1 << 32;
+
+impl MemberSet {
+    /// A set that an operator has made to replace all sets up to this version. Its members may have no votes yet.
+    pub fn recovered(version: u64, names: Names) -> Self {
+        Self { version: (version + RECOVERY) & !ESTABLISHED, names }
+    }
+
+    /// The set that follows this one.
+    #[must_use]
+    pub fn next(&self, names: Names, establishes: bool) -> Self {
+        Self { version: (self.version + 1) | if establishes { ESTABLISHED } else { 0 }, names }
+    }
+
+    /// Whether the members of this set, or of an earlier one, all had their votes on disks. A node with an empty disk
+    /// is then a new one, whatever its name is.
+    pub fn is_established(&self) -> bool {
+        self.version & ESTABLISHED != 0
+    }
+}
+
 /// The membership as one node remembers it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Membership {
@@ -43,12 +67,7 @@ pub struct Membership {
     /// The members that the commit of that set has removed. They don't count.
     #[serde(default)]
     pub removed: Names,
-    /// With `partition = "serve"`, the members that the node found when it started, until it has joined them. On a disk,
-    /// they follow the record, where release 0.6 ignores them.
-    #[serde(skip)]
-    pub earlier: Vec<NodeId>,
-    /// With `partition = "majority"`, the committed set that the node has seen last, until it has a vote. It is stored
-    /// like `earlier`.
+    /// The committed set that the node has seen last, until it has a vote. On a disk, it follows the record.
     #[serde(skip)]
     pub witnessed: Names,
 }
@@ -67,11 +86,7 @@ impl Membership {
     /// This membership with other sets, on which no majority has agreed. What the node has found at its start stays.
     #[must_use]
     pub fn with_local_names(&self, names: Names) -> Self {
-        Self {
-            earlier: self.earlier.clone(),
-            witnessed: self.witnessed.clone(),
-            ..Self::local(names)
-        }
+        Self { witnessed: self.witnessed.clone(), ..Self::local(names) }
     }
 
     /// Whether a majority has agreed on it, so that its node has a vote.

@@ -101,7 +101,7 @@ pub enum Record {
         membership: Membership,
         /// The node dials them at its next start, like seeds.
         addresses: Vec<MemberAddress>,
-        /// See [`Members::layout`]. It follows the record, like [`Membership::earlier`].
+        /// See [`Members::layout`]. It follows the record, like [`Membership::witnessed`].
         #[serde(skip)]
         layout: Option<String>,
     },

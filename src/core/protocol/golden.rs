@@ -153,7 +153,7 @@ fn peer_frames_match_released_versions() {
         replicas::with_lost_revocations(),
         replicas::recall(),
         replicas::with_waits(),
-        vec![replicas::gaps(), batches::patch(), values::early_reply()],
+        vec![replicas::gaps(), batches::patch(), values::early_reply(), replicas::partial_record()],
     ]
     .concat();
     compare(&frames, FRAMES, to_msgpack, |bytes| PeerFrame::decode(bytes).expect("a frame"));

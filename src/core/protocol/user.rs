@@ -114,6 +114,21 @@ pub enum UserState {
     // Version 6.
     /// For an inbox, if the other variants can't carry all of its state.
     Record(Box<RecordState>),
+    // Version 9.
+    /// For an inbox whose record may have more fields on missing nodes.
+    Partial(Box<PartialRecord>),
+}
+
+/// The first protocol version with [`UserState::Partial`].
+pub const PROTOCOL_OF_PARTIAL_RECORDS: u16 = 9;
+
+/// What an owner knows of a record while all of its replicas may be missing. A connection keeps the other fields that it has.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PartialRecord {
+    /// The fields that are known to exist.
+    pub known: RecordState,
+    /// The deletions of subscriptions and attributes.
+    pub deletions: Vec<UserChange>,
 }
 
 /// The part of a user's record that the user's connections get.
@@ -152,34 +167,16 @@ impl From<RecordState> for UserState {
 }
 
 impl UserState {
-    /// For an inbox, the channels that its user is subscribed to.
-    pub fn channels(&self) -> Option<&[Channel]> {
+    fn record(&self) -> Option<&RecordState> {
         match self {
-            Self::Subscriptions(channels) | Self::WithRevocations { channels, .. } => {
-                Some(channels)
-            }
-            Self::Record(record) => Some(&record.channels),
-            Self::None | Self::Status(_) => None,
+            Self::Record(record) => Some(record),
+            Self::Partial(partial) => Some(&partial.known),
+            _ => None,
         }
     }
 
-    /// The tokens that the user's connections may not use.
-    pub fn revoked(&self) -> &[TokenRevocation] {
-        match self {
-            Self::WithRevocations { revoked, .. } => revoked,
-            Self::Record(record) => &record.revoked,
-            Self::None | Self::Subscriptions(_) | Self::Status(_) => &[],
-        }
-    }
-
-    /// How many milliseconds ago revocations of the user may have been lost, if at all.
-    pub fn loss_age_ms(&self) -> Option<u64> {
-        let Self::Record(record) = self else { return None };
-        record.loss_age_ms
-    }
-
-    /// Adds that revocations were lost this many milliseconds ago. Only the state of an inbox changes.
-    pub fn with_loss(self, age_ms: u64) -> Self {
+    /// For an inbox, its state in the form that has all fields.
+    fn into_record(self) -> Result<RecordState, Self> {
         let plain = |channels, revoked| RecordState {
             channels,
             revoked,
@@ -187,26 +184,80 @@ impl UserState {
             attributes: None,
             loss_age_ms: None,
         };
-        let record = match self {
-            Self::None | Self::Status(_) => return self,
-            Self::Subscriptions(channels) => plain(channels, Vec::new()),
-            Self::WithRevocations { channels, revoked } => plain(channels, revoked),
-            Self::Record(record) => *record,
-        };
-        RecordState { loss_age_ms: Some(age_ms), ..record }.into()
+        match self {
+            Self::Subscriptions(channels) => Ok(plain(channels, Vec::new())),
+            Self::WithRevocations { channels, revoked } => Ok(plain(channels, revoked)),
+            Self::Record(record) => Ok(*record),
+            Self::None | Self::Status(_) | Self::Partial(_) => Err(self),
+        }
+    }
+
+    /// For an inbox, the channels that its user is known to be subscribed to.
+    pub fn channels(&self) -> Option<&[Channel]> {
+        match self {
+            Self::Subscriptions(channels) | Self::WithRevocations { channels, .. } => {
+                Some(channels)
+            }
+            _ => Some(&self.record()?.channels),
+        }
+    }
+
+    /// Whether the user is known not to be subscribed to a channel.
+    pub fn lacks_subscription(&self, channel: &Channel) -> bool {
+        match self {
+            Self::Partial(partial) => {
+                partial.deletions.contains(&UserChange::Unsubscribe(channel.clone()))
+            }
+            _ => self.channels().is_some_and(|channels| !channels.contains(channel)),
+        }
+    }
+
+    /// Whether the state says nothing about the attributes that a connection already has.
+    pub fn has_unknown_attributes(&self) -> bool {
+        let Self::Partial(partial) = self else { return false };
+        partial.known.attributes.as_ref().is_none_or(Vec::is_empty)
+            && !partial.deletions.iter().any(|it| matches!(it, UserChange::Delete { .. }))
+    }
+
+    /// The tokens that the user's connections may not use.
+    pub fn revoked(&self) -> &[TokenRevocation] {
+        match self {
+            Self::WithRevocations { revoked, .. } => revoked,
+            _ => self.record().map_or(&[], |record| &record.revoked),
+        }
+    }
+
+    /// How many milliseconds ago revocations of the user may have been lost, if at all.
+    pub fn loss_age_ms(&self) -> Option<u64> {
+        self.record()?.loss_age_ms
+    }
+
+    /// Adds that revocations were lost this many milliseconds ago. Only the complete state of an inbox changes.
+    pub fn with_loss(self, age_ms: u64) -> Self {
+        match self.into_record() {
+            Ok(record) => RecordState { loss_age_ms: Some(age_ms), ..record }.into(),
+            Err(other) => other,
+        }
+    }
+
+    /// Adds that the record may have more fields, apart from these. Only the complete state of an inbox changes.
+    pub fn into_partial(self, deletions: Vec<UserChange>) -> Self {
+        match self.into_record() {
+            Ok(known) => Self::Partial(Box::new(PartialRecord { known, deletions })),
+            Err(other) => other,
+        }
     }
 
     /// Where the user's subscription to a channel began, if that is known.
     pub fn start(&self, channel: &Channel) -> Option<Position> {
-        let Self::Record(record) = self else { return None };
-        let index = record.starts.binary_search_by_key(&channel, |(channel, _)| channel).ok()?;
-        Some(record.starts[index].1)
+        let starts = &self.record()?.starts;
+        let index = starts.binary_search_by_key(&channel, |(channel, _)| channel).ok()?;
+        Some(starts[index].1)
     }
 
     /// The user's attributes, if they are pushed to connections.
     pub fn attributes(&self) -> Option<&[Attribute]> {
-        let Self::Record(record) = self else { return None };
-        record.attributes.as_deref()
+        self.record()?.attributes.as_deref()
     }
 }
 

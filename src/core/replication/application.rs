@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::disk::SyncedBatch;
 use crate::log::Entry;
+use crate::message::Measured;
 use crate::node::Context;
 use crate::replicated::Replicated;
 use crate::slot::{FollowedSlot, OwnedSlot, Reports, SlotState};
@@ -37,6 +38,33 @@ pub trait Application: Replicated {
     /// Whether requests wait until this node can serve a slot.
     fn has_waiting_requests(&self, slot: Slot) -> bool;
 }
+
+/// What a message may need from the application's clients on this node. `()` stands for a node without any.
+pub trait LocalClients<A: Application> {
+    /// The reports for the claimant of a slot, with their sizes in bytes.
+    fn reports(&self, _slot: Slot) -> Vec<Measured<A::Report>> {
+        Vec::new()
+    }
+
+    /// Nodes that the claimant must ask, too, even if they aren't live here.
+    fn dependents(&self) -> BTreeSet<Incarnation> {
+        BTreeSet::new()
+    }
+
+    /// Whether a request waits for the owner of one of the claimed slots.
+    fn has_waiters(&self) -> bool {
+        false
+    }
+
+    /// Offers the changes that a follower has just stored for *early delivery*: the follower knows before the owner that
+    /// they are committed. It may act on all uncommitted changes as the owner would, and return true. Otherwise it must
+    /// do nothing, and the owner acts.
+    fn deliver_early(&self, _slot: &mut FollowedSlot<'_, A>, _cx: &mut Context<'_, A>) -> bool {
+        false
+    }
+}
+
+impl<A: Application> LocalClients<A> for () {}
 
 /// What happens to an owned slot.
 #[derive(Debug)]
@@ -141,7 +169,7 @@ pub enum NodeEvent<'a, A: Replicated> {
 pub struct LostSlot<A: Replicated> {
     /// The slot's number.
     pub slot: Slot,
-    /// The node to which it is promised now. `None` if this node has resigned.
+    /// The node to which it is promised now. `None` if this node has released it.
     pub new_owner: Option<Incarnation>,
     /// The application's state.
     pub app: A::Owner,

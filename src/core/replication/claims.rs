@@ -28,7 +28,7 @@ impl Claims {
 
     pub(crate) fn insert(&mut self, claim: Claim) {
         let replaced = self.open.insert(claim.number(), claim);
-        debug_assert!(replaced.is_none(), "{replaced:?} is started twice");
+        assert!(replaced.is_none(), "{replaced:?} is started twice");
     }
 
     pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut Claim> {

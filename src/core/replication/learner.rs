@@ -14,7 +14,7 @@ use crate::timeouts::{
 };
 use orbweb_members::state::ClusterState;
 use orbweb_primitives::frames::Lane;
-use orbweb_primitives::ids::{Incarnation, NodeId};
+use orbweb_primitives::ids::Incarnation;
 use orbweb_primitives::time::Millis;
 
 /// The progress of this node while it joins.
@@ -23,8 +23,6 @@ pub(crate) struct Learner {
     /// The live nodes while the view is empty, and since when they have been unchanged.
     bootstrap: Option<(Vec<Incarnation>, Millis)>,
     caught_up_with: BTreeSet<Incarnation>,
-    /// Whether the wait for [`ClusterState::earlier_members`] is over.
-    has_forgotten_earlier_members: bool,
     /// Whether this node was told that it may join.
     is_reported: bool,
 }
@@ -47,19 +45,7 @@ impl Learner {
         let may_join = cluster.is_newcomer(me)
             && !cluster.view.is_empty()
             && !self.is_catching_up(me, cluster);
-        if !may_join || std::mem::replace(&mut self.is_reported, true) {
-            return false;
-        }
-
-        // An owner sends its replica sets before it confirms. So this node has the latest sets if all members have
-        // confirmed. And if one has and no set has come, the cluster has no registered data.
-        let has_confirmed = |member: &NodeId| self.caught_up_with.contains(&member.incarnation);
-        let earlier = &cluster.earlier_members;
-        let knows_sets = !node.registry.is_active() || earlier.iter().all(has_confirmed);
-        if knows_sets && earlier.iter().any(has_confirmed) {
-            self.forget_earlier_members();
-        }
-        true
+        may_join && !std::mem::replace(&mut self.is_reported, true)
     }
 
     /// Whether this node is a learner, and some member hasn't confirmed that it has caught up.
@@ -96,22 +82,6 @@ impl Learner {
 
         self.is_reported = true;
         true
-    }
-
-    /// The members that this node found when it started, while it has heard from none of them. They may have the only
-    /// replicas of the cluster's registered data.
-    pub(crate) fn earlier_members<'a>(&self, cluster: &'a ClusterState) -> &'a [NodeId] {
-        let is_waiting = !self.has_forgotten_earlier_members && !is_disabled(Rule::RememberMembers);
-        if is_waiting { &cluster.earlier_members } else { &[] }
-    }
-
-    /// Stops waiting for those nodes.
-    pub(crate) fn forget_earlier_members(&mut self) {
-        self.has_forgotten_earlier_members = true;
-    }
-
-    pub(crate) fn has_forgotten_earlier_members(&self) -> bool {
-        self.has_forgotten_earlier_members
     }
 }
 
@@ -153,15 +123,17 @@ impl LearnerNotices {
     }
 }
 
-/// Whether a learner has got the replica sets of this node, if there are any. A learner without sets takes the cluster
-/// for one without registered data. And with an agreed membership, its claim needs a majority that knows the sets: this
-/// node sends none after it has lost a slot, which would then wait for every missing member.
+/// Whether a learner has got the replica sets of this node, if there are any. Its claim needs a majority that knows the
+/// sets: this node sends none after it has lost a slot, which would then wait for every missing member. Without a quorum,
+/// the learner may not be able to accept any, and must still join.
 fn knows_sets<A: Replicated>(
     learner: Incarnation,
     registrations: &Registrations,
     node: &Node<A>,
 ) -> bool {
-    !node.registry.has_batches() || registrations.last_registered_by(learner) > 0
+    !node.cluster.has_quorum
+        || !node.registry.has_batches()
+        || registrations.last_registered_by(learner) > 0
 }
 
 /// Whether a learner is a full replica of all slots of this node that it will own or follow.

@@ -24,8 +24,8 @@
 //!
 //! A node rejects everything from a lower epoch, and tells the sender so. That *fences* a former owner.
 //!
-//! With `partition = "majority"`, the cluster has an *agreed membership*: all nodes count a majority of the same members.
-//! Otherwise each side of a partition may go on alone.
+//! All nodes count a majority of the same members, so at most one side of a partition has a *quorum*. Another side may
+//! still claim slots, and change the data that needs none.
 //!
 //! # Becoming the owner
 //!
@@ -50,7 +50,7 @@
 //! | committed when | any nodes store it, as many as the replication factor | all nodes of the slot's *replica set* store it |
 //! | when a follower fails | a *substitute* takes its place at once | writes wait until a new set is registered |
 //! | the next owner | merges what it finds, now or later | waits until it provably has every commit |
-//! | after a partition | both sides may have written | with an agreed membership, only one has |
+//! | after a partition | both sides may have written | only the side with the quorum has |
 //!
 //! While the view has two zones, both rules need a replica in each. A log is short: it keeps a change only until the
 //! followers have it. All that is older reaches a new follower as a snapshot (`procedures/snapshots.rs`). Only a follower
@@ -77,9 +77,8 @@
 //! 4. The new owner *takes over* the data under its epoch, and serves it once a set of its own has that
 //!    (`slot/replica_set.rs`). So a change that it has served can't be replaced by an older one.
 //!
-//! Without an agreed membership, "a majority" is one of the node's own view, and the wait of step 3 ends after
-//! [`Node::replica_wait_ms`]. The application then merges what both sides have written. An owner whose side stops serving
-//! just after its claim *resigns* (`procedures/promise.rs`), so that its epoch can't displace the side that goes on.
+//! An owner without a quorum serves no registered data. Its claim stays open until step 3 is done, so its epoch may fence
+//! the other side's owner when the partition heals, and still loses nothing.
 //!
 //! # Reads
 //!
@@ -113,7 +112,7 @@
 //! | `slot`, `log` | the state of one slot |
 //! | `node` | what all slots share; a slot borrows it in a [`Context`] |
 //! | `roles` | the steps of one slot's owner and followers |
-//! | `procedures` | the entry points of [`Replication`], each for both sides of an exchange |
+//! | `procedures` | the methods of [`Replication`], each file for both sides of an exchange; `dispatch.rs` takes all messages |
 //! | the others | the state and the decisions of one procedure each |
 #![forbid(unsafe_code)]
 #![deny(clippy::disallowed_methods)]
@@ -149,8 +148,8 @@ mod transit;
 mod voter;
 
 pub use application::{
-    Application, ClaimEvent, ClaimStep, IncomingPart, LostSlot, Merged, NodeEvent, OwnerEvent,
-    ReplicaEvent, Route,
+    Application, ClaimEvent, ClaimStep, IncomingPart, LocalClients, LostSlot, Merged, NodeEvent,
+    OwnerEvent, ReplicaEvent, Route,
 };
 pub use backoff::Backoff;
 pub use counters::Counters;
@@ -158,11 +157,8 @@ pub use disk::{AfterSync, Disk, DiskBatch, SyncPolicy, SyncedBatch};
 pub use log::{Entry, Log, UNCOMMITTED_BYTES_MAX, UNCOMMITTED_MAX};
 pub use message::{ForSlot, Measured, Message};
 pub use node::{Context, Node};
-pub use procedures::{
-    EARLY_DELIVERY_REPLICAS, IncomingPrepare, LocalReports, MissingData, PulledPart,
-    REPORT_PART_BYTES, ReplicationReport,
-};
-pub use pulls::{PARTS_IN_FLIGHT, PartId, PullId};
+pub use procedures::{EARLY_DELIVERY_REPLICAS, MissingData, REPORT_PART_BYTES, ReplicationReport};
+pub use pulls::PARTS_IN_FLIGHT;
 pub use replicated::{
     CommitRule, DiskRule, MessageOf, NextPart, RegisteredData, Replicated, SummaryScope,
 };

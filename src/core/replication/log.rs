@@ -124,7 +124,7 @@ impl<A: Replicated> Log<A> {
     /// Stops early delivery until this index is committed. Otherwise later changes would overtake something that the
     /// owner delivers at that commit, and that followers don't know.
     pub fn suspend_early_delivery(&mut self, until: u64) {
-        debug_assert!(until <= self.last(), "index {until} of {}", self.last());
+        assert!(until <= self.last(), "index {until} of {}", self.last());
         self.owner_delivers_up_to = self.owner_delivers_up_to.max(until);
     }
 
@@ -185,12 +185,12 @@ impl<A: Replicated> Log<A> {
 
     /// Commits the changes up to `index`, and returns them with their waiters.
     pub(crate) fn commit(&mut self, index: u64) -> VecDeque<Entry<A>> {
-        debug_assert!(
+        assert!(
             self.committed <= index,
             "the commit index falls from {} to {index}",
             self.committed
         );
-        debug_assert!(index <= self.last(), "commits {index} of {}", self.last());
+        assert!(index <= self.last(), "commits {index} of {}", self.last());
         let count = (index - self.committed) as usize;
         self.uncommitted_bytes -=
             self.uncommitted.range(..count).map(|it| A::change_bytes(&it.change)).sum::<usize>();
@@ -234,7 +234,7 @@ impl<A: Replicated> Log<A> {
 
     /// Marks all changes in the log as inherited with the slot.
     pub(crate) fn mark_inherited(&mut self) {
-        debug_assert_eq!(self.committed, 0, "changes are inherited after a commit");
+        assert_eq!(self.committed, 0, "changes are inherited after a commit");
         self.last_inherited = self.last();
     }
 

@@ -1,5 +1,5 @@
 //! The messages that the protocol sends. The application encodes them in its own frames, and passes those that arrive
-//! to the `handle_*` method of `Replication` that has the same name.
+//! to `Replication::handle`.
 use orbweb_primitives::frames::{
     AckedOrphan, ClaimResponse, FollowAck, FollowRequest, KnownReplicaSet, Lane, RangeTerm,
     Registration, SlotDigest, SlotEpoch, SlotRange, SlotTail, TailAck,

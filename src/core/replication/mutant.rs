@@ -57,16 +57,8 @@ orbweb_primitives::rules! {
     SyncBeforeRelease = "sync-before-release",
     /// An owner serves no registered data while all replicas of some of it may be missing.
     WaitForLatestData = "wait-for-latest-data",
-    /// Without an agreed membership, an owner that may no longer serve gives up what it has just won without some nodes.
-    ResignIncomplete = "resign-incomplete",
     /// An owner serves inherited registered data only once its replicas have it under its epoch.
     TakeOverFirst = "take-over-first",
-    /// A slot whose replica set no responder knows isn't new if all its replicas may be missing or have restarted.
-    RestartedMissSets = "restarted-miss-sets",
-    /// A new node takes no slot for new until it has heard from one of the members that it found when it joined.
-    RememberMembers = "remember-members",
-    /// Until it has heard from one of those, it also relies on no replica set that only disks remember.
-    DistrustStoredSets = "distrust-stored-sets",
     /// Joining nodes start no cluster while they are still discovering nodes.
     DiscoverBeforeBootstrap = "discover-before-bootstrap",
     /// An owner relies on a replica set only once a majority has registered it.
@@ -97,7 +89,7 @@ orbweb_primitives::rules! {
     ReadyAfterRegistration = "ready-after-registration",
     /// A leaving node stays until the others have a majority without it.
     LeaveAfterCommit = "leave-after-commit",
-    /// With `partition = "majority"`, a node with a disk confirms a promise or a replica set only once it has stored it.
+    /// A node with a disk confirms a promise or a replica set only once it has stored it.
     StoreVotes = "store-votes",
     /// A restarted node counts as the replica that its predecessor was only if its disk is complete.
     CompleteDisk = "complete-disk",
@@ -105,17 +97,17 @@ orbweb_primitives::rules! {
     MarkUncleanFailover = "mark-unclean-failover",
     /// A new replica set commits an empty change before its first write.
     ConfirmNewSet = "confirm-new-set",
-    /// With `partition = "majority"`, a slot without a known replica set waits for all nodes.
+    /// A slot without a known replica set waits for all nodes.
     UnknownSetWaits = "unknown-set-waits",
     /// A follower that has dropped data, or can't apply a change, notifies the owner and doesn't count as a full replica.
     RevokeSnapshot = "revoke-snapshot",
     /// A follower that has dropped data repeats its revocation until it pulls a new snapshot.
     RepeatRevocations = "repeat-revocations",
-    /// A side with less than half of the members never resumes without missing replicas.
-    ResumeNeedsHalf = "resume-needs-half",
-    /// Another side does so only after it has waited for them.
-    WaitForReplicas = "wait-for-replicas",
-    /// That wait continues under the slot's next owner.
+    /// A slot whose replicas have all returned with empty disks doesn't resume by itself.
+    BlankDiskIsMissing = "blank-disk-is-missing",
+    /// An owner without a quorum claims a slot again whose log is blocked by registered data.
+    UnblockWithoutQuorum = "unblock-without-quorum",
+    /// The wait for missing replicas continues under the slot's next owner.
     InheritWait = "inherit-wait",
     /// A slot reports that it may have lost tracked changes only until the last of them has expired.
     LossesExpire = "losses-expire",

@@ -10,12 +10,11 @@ use crate::counters::Counters;
 use crate::disk::Disk;
 use crate::lease::NodeLeases;
 use crate::log::Entry;
-use crate::mutant::{Rule, is_disabled};
 use crate::registry::{LearnedSet, ReplicaSetRegistry, are_still_missing};
 use crate::replicated::{MessageOf, Replicated};
 use crate::timeouts::STALL_RECOVERY_MS;
 use crate::transit::Transit;
-use orbweb_members::departures::{Departures, REJOIN_WINDOW_MS};
+use orbweb_members::departures::Departures;
 use orbweb_members::state::ClusterState;
 use orbweb_primitives::frames::Lane;
 use orbweb_primitives::ids::{Epoch, Incarnation, NodeId, Slot};
@@ -60,7 +59,7 @@ pub struct Node<A: Replicated> {
     pub departures: Departures,
     /// What waits for the disk.
     pub disk: Disk,
-    /// How long a slot waits for its missing replicas before it resumes without them, where it may.
+    /// How long a slot waits for its missing replicas before it reports the tracked changes on them as lost.
     pub replica_wait_ms: u64,
     /// The application's own state.
     pub app: A,
@@ -78,6 +77,8 @@ pub struct Node<A: Replicated> {
     pub(crate) abandoned: BTreeMap<Slot, Vec<NodeId>>,
     /// Since when this node has seen at least half of the members, if it does.
     pub(crate) has_half_since: Option<Millis>,
+    /// When it last gained or lost the quorum, or else got its first cluster state.
+    quorum_changed_at: Option<Millis>,
     /// When a stall of this process was last detected.
     pub(crate) stalled_at: Option<Millis>,
 }
@@ -103,6 +104,7 @@ impl<A: Replicated> Node<A> {
             large_slots: BTreeSet::new(),
             abandoned: BTreeMap::new(),
             has_half_since: None,
+            quorum_changed_at: None,
             stalled_at: None,
         }
     }
@@ -188,27 +190,22 @@ impl<A: Replicated> Node<A> {
         self.abandoned.retain(|_, missing| are_still_missing(missing, &cluster));
 
         // Time in a minority doesn't count as a wait for replicas: while a partition heals, other nodes may return first.
-        if cluster.is_minority && !is_disabled(Rule::ResumeNeedsHalf) {
+        if cluster.is_minority {
             self.has_half_since = None;
             self.registry.reset_waits();
         } else {
             self.has_half_since.get_or_insert(now);
         }
 
+        if self.quorum_changed_at.is_none() || cluster.has_quorum != self.cluster.has_quorum {
+            self.quorum_changed_at = Some(now);
+        }
         self.cluster = cluster;
     }
 
-    /// Whether a slot that has waited this long may resume without its missing replicas.
-    pub(crate) fn may_abandon_replicas(&self, waited_ms: u64) -> bool {
-        let wait_ms = if is_disabled(Rule::WaitForReplicas) {
-            REJOIN_WINDOW_MS
-        } else {
-            self.replica_wait_ms
-        };
-
-        // An agreed membership promises one history, so only an operator may give up commits. And with less than half of
-        // the members here, the missing ones most likely still serve.
-        self.cluster.memberships.is_none() && self.has_half_since.is_some() && waited_ms >= wait_ms
+    /// For how long this node has had a quorum, or none.
+    pub fn ms_since_quorum_change(&self, now: Millis) -> u64 {
+        self.quorum_changed_at.map_or(0, |at| now.since(at))
     }
 
     /// Whether this process has stalled recently. The messages that it reads may then be stale, and their senders dead.

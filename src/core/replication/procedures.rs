@@ -4,6 +4,7 @@ mod acceptor;
 mod announce;
 mod claim;
 mod disk;
+mod dispatch;
 mod events;
 mod handover;
 mod leases;
@@ -17,12 +18,11 @@ mod registration;
 mod report;
 mod snapshots;
 
-pub use acceptor::{IncomingPrepare, LocalReports, REPORT_PART_BYTES};
+pub use acceptor::REPORT_PART_BYTES;
 pub use logs::EARLY_DELIVERY_REPLICAS;
 use orbweb_primitives::frames::{RangeTerm, SlotEpoch};
 use orbweb_primitives::ids::{Epoch, Incarnation};
 use orbweb_primitives::membership::PromisedSlots;
-pub use pull::PulledPart;
 pub use recovery::MissingData;
 pub use report::ReplicationReport;
 

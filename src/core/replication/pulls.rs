@@ -28,7 +28,7 @@ const LONG_PULL_PARTS: u64 = 32;
 
 /// The numbers of a pull and of its claim, both assigned by the node that pulls.
 #[derive(Clone, Copy, Debug)]
-pub struct PullId {
+pub(crate) struct PullId {
     /// 0 if no claim waits for the pull.
     pub claim: u64,
     /// The receiver never uses this number again.
@@ -37,7 +37,7 @@ pub struct PullId {
 
 /// Identifies a part of a pull. Parts are numbered from 1.
 #[derive(Clone, Copy, Debug)]
-pub struct PartId {
+pub(crate) struct PartId {
     /// The receiver never uses this number again.
     pub pull: u64,
     /// The place of the part in its pull.

@@ -1,6 +1,5 @@
 //! The latest replica set that this node knows for each slot, and which of its own sets a majority has registered.
-//! An owner sends its sets in numbered *batches*. Until some slot has registered data, a cluster has no sets, or only
-//! empty ones if it has an agreed membership.
+//! An owner sends its sets in numbered *batches*. Until some slot has registered data, a cluster has only empty sets.
 mod losses;
 mod waits;
 
@@ -14,9 +13,6 @@ use orbweb_primitives::frames::{KnownReplicaSet, ReplicaSet};
 use orbweb_primitives::ids::{Epoch, NodeId, Slot};
 use orbweb_primitives::time::Millis;
 use waits::Age;
-
-/// The maximum number of replicas that a node remembers. A node that has seen more knows the sets of all slots.
-const REPLICAS_MAX: usize = 256;
 
 /// A replica set as this node has learned it.
 #[derive(Clone, Debug)]
@@ -35,8 +31,6 @@ pub(crate) struct LearnedSet {
 pub(crate) struct ReplicaSetRegistry {
     /// Indexed by slot.
     sets: Vec<Option<LearnedSet>>,
-    /// The runs that these sets name, or that earlier ones did.
-    replicas: Vec<NodeId>,
     /// Whether this node chooses replicas for the slots that it owns.
     is_active: bool,
     /// If the cluster tracks losses: until when.
@@ -72,20 +66,6 @@ impl ReplicaSetRegistry {
         self.is_active
     }
 
-    /// The runs that are known to have been a replica of any slot.
-    pub(crate) fn replicas(&self) -> &[NodeId] {
-        &self.replicas
-    }
-
-    fn record_replicas(&mut self, set: &ReplicaSet) {
-        for replica in &set.replicas {
-            let is_known = self.replicas.iter().any(|it| it.incarnation == replica.incarnation);
-            if !is_known && self.replicas.len() < REPLICAS_MAX {
-                self.replicas.push(replica.clone());
-            }
-        }
-    }
-
     /// Records that the cluster has registered data.
     pub(crate) fn activate(&mut self) {
         self.is_active = true;
@@ -100,7 +80,6 @@ impl ReplicaSetRegistry {
         is_from_owner: bool,
     ) {
         self.is_active |= !set.replicas.is_empty();
-        self.record_replicas(set);
         self.sets.resize(self.sets.len().max(slot.index() + 1), None);
         match &mut self.sets[slot.index()] {
             Some(known) if !set.supersedes(&known.set) => {
@@ -163,18 +142,6 @@ impl ReplicaSetRegistry {
         set
     }
 
-    /// Creates a set that only this node knows. The next batch repeats the registered one, for which the next owner must
-    /// wait.
-    pub(crate) fn choose_unregistered(
-        &mut self,
-        slot: Slot,
-        epoch: Epoch,
-        replicas: Vec<NodeId>,
-    ) -> Arc<ReplicaSet> {
-        self.enqueue(slot);
-        Arc::new(ReplicaSet { epoch, number: self.last_closed + 1, replicas, missing: Vec::new() })
-    }
-
     /// Adds the set of an owned slot to the next batch.
     pub(crate) fn enqueue(&mut self, slot: Slot) {
         self.batches.insert(slot, self.last_closed + 1);
@@ -193,7 +160,7 @@ impl ReplicaSetRegistry {
 
     /// Records that a majority has registered the batches up to this one. Returns the slots that have waited for that.
     pub(crate) fn record_registered(&mut self, batch: u64) -> impl Iterator<Item = Slot> {
-        debug_assert!(self.last_registered < batch && batch <= self.last_closed, "batch {batch}");
+        assert!(self.last_registered < batch && batch <= self.last_closed, "batch {batch}");
         let new = std::mem::replace(&mut self.last_registered, batch) + 1..=batch;
         self.batches.iter().filter(move |(_, it)| new.contains(it)).map(|(slot, _)| *slot)
     }

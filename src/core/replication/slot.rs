@@ -104,7 +104,7 @@ impl<A: Replicated> SlotState<A> {
 
     /// Restores the promise of an earlier run. Call this before the first event.
     pub fn restore_promise(&mut self, promised: Epoch) {
-        debug_assert!(matches!(self.role, Role::Idle), "{:?} is restored too late", self.id);
+        assert!(matches!(self.role, Role::Idle), "{:?} is restored too late", self.id);
         self.set_promised(promised.max(self.promised));
     }
 
@@ -119,7 +119,7 @@ impl<A: Replicated> SlotState<A> {
 
     /// Picks the next epoch for a claim and promises it to this node, `me`.
     pub(crate) fn start_claim(&mut self, claim: u64, me: Incarnation) -> Epoch {
-        debug_assert!(self.may_claim(), "{:?} is claimed twice", self.id);
+        assert!(self.may_claim(), "{:?} is claimed twice", self.id);
         let epoch = Epoch { term: self.promised.term + 1, owner: me };
         self.set_promised(epoch);
         self.role = Role::Claimant(Box::new(ClaimantState { claim, reports: Vec::new() }));
@@ -137,12 +137,12 @@ impl<A: Replicated> SlotState<A> {
 
     /// Ends this node's claim without a promise to another node.
     pub(crate) fn abandon_claim(&mut self) {
-        debug_assert!(self.is_claimant(), "{:?} isn't claimed", self.id);
+        assert!(self.is_claimant(), "{:?} isn't claimed", self.id);
         self.role = Role::Idle;
     }
 
     /// Ends this node's ownership without a promise to another node, and returns the owner's state.
-    pub(crate) fn resign(&mut self) -> (OwnerState<A>, A::Owner) {
+    pub(crate) fn release(&mut self) -> (OwnerState<A>, A::Owner) {
         match std::mem::take(&mut self.role) {
             Role::Owner(role) => *role,
             other => unreachable!("{:?} is given up in the role {other:?}", self.id),

@@ -212,9 +212,9 @@ impl<A: Replicated> Slots<A> {
     }
 
     /// Ends this node's ownership of a slot, without a promise to another node.
-    pub(crate) fn resign(&mut self, slot: Slot) -> (OwnerState<A>, A::Owner) {
+    pub(crate) fn release(&mut self, slot: Slot) -> (OwnerState<A>, A::Owner) {
         self.invalidate_roles();
-        self[slot].resign()
+        self[slot].release()
     }
 
     /// Invalidates the cached roles, because a role or the placement may have changed.

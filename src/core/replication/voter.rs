@@ -1,4 +1,4 @@
-//! Whether this node may vote for replica sets, with an agreed membership.
+//! Whether this node may vote for replica sets.
 //!
 //! Two majorities share a node, so a replaced owner always meets one that has promised its slots to a later epoch. But
 //! that node may have restarted without a disk, or another one may have taken its place. So such a node first *recalls*
@@ -63,9 +63,8 @@ impl Voter {
         cluster: &ClusterState,
         has_stored_votes: bool,
     ) {
-        let Some((sets, name)) = cluster.memberships.as_ref().zip(name_of(me, cluster)) else {
-            return;
-        };
+        let Some(name) = name_of(me, cluster) else { return };
+        let sets = &cluster.memberships;
         if sets.iter().any(Vec::is_empty) || sets.is_empty() {
             return;
         }
@@ -129,9 +128,8 @@ impl Voter {
     }
 
     fn finish_recall(&mut self, me: Incarnation, cluster: &ClusterState) {
-        let Some((sets, name)) = cluster.memberships.as_ref().zip(name_of(me, cluster)) else {
-            return;
-        };
+        let Some(name) = name_of(me, cluster) else { return };
+        let sets = &cluster.memberships;
 
         // A node that has kept its votes lacks only the promises that were made without it. So it need not cover the
         // sets that include it, which may be impossible while another member is away.
@@ -159,8 +157,7 @@ fn other_live_members(
     me: Incarnation,
     cluster: &ClusterState,
 ) -> impl Iterator<Item = (Incarnation, NameHash)> {
-    let is_member =
-        |name: &NameHash| cluster.memberships.iter().flatten().any(|set| set.contains(name));
+    let is_member = |name: &NameHash| cluster.memberships.iter().any(|set| set.contains(name));
     let live = cluster.names.iter().map(|(node, name)| (*node, NameHash::of(name)));
     live.filter(move |(node, name)| *node != me && is_member(name))
 }
@@ -182,7 +179,7 @@ mod tests {
         ClusterState {
             live: (1..=5).map(Incarnation).collect(),
             names: (1..=5).map(|node| (Incarnation(node), name(node))).collect(),
-            memberships: Some([set].into()),
+            memberships: [set].into(),
             ..ClusterState::default()
         }
     }
@@ -248,8 +245,8 @@ mod tests {
 
     #[test]
     fn a_node_with_stored_votes_recalls_only_from_the_sets_without_it() {
-        let sets = [cluster(&[1, 2, 3]), cluster(&[3])].map(|it| it.memberships.unwrap());
-        let memberships = Some(sets.into_iter().flatten().collect());
+        let sets = [cluster(&[1, 2, 3]), cluster(&[3])].map(|it| it.memberships);
+        let memberships = sets.into_iter().flatten().collect();
         let joint = ClusterState { memberships, ..cluster(&[]) };
 
         for has_stored_votes in [true, false] {

@@ -15,6 +15,10 @@ orbweb_protocol::rules! {
     ReadAfterDelivered = "read-after-delivered",
     /// While a replica may be missing, the owner doesn't declare any position unrecoverable.
     NoGapWhileIncomplete = "no-gap-while-incomplete",
+    /// During an outage, connections keep the fields of a record that its owner lacks.
+    MissingRecordIsUnknown = "missing-record-is-unknown",
+    /// During an outage, subscribers keep their position in a stream that its owner lacks.
+    MissingStreamIsUnknown = "missing-stream-is-unknown",
     /// A client doesn't resume if it has seen a publication that the owner doesn't have.
     ReportLoss = "report-loss",
     /// A user without connections is marked offline only after a grace period.

@@ -29,7 +29,7 @@ mod presence;
 mod receipts;
 mod refusals;
 pub(crate) mod replica;
-mod replicated;
+pub(crate) mod replicated;
 mod requests;
 pub(crate) mod results;
 mod running_script;

@@ -5,6 +5,7 @@ mod expiry;
 mod positions;
 
 use std::cmp::Ordering;
+use std::hash::Hash as _;
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -286,6 +287,15 @@ impl UserRecord {
         channels.collect()
     }
 
+    /// The deletions of subscriptions and of attributes that aren't reserved.
+    pub fn deletions(&self) -> Vec<UserChange> {
+        let is_deletion = |change: &&UserChange| match change {
+            UserChange::Delete { key } => !is_reserved(key),
+            other => matches!(other, UserChange::Unsubscribe(_)),
+        };
+        self.committed_changes().filter(is_deletion).cloned().collect()
+    }
+
     /// The attributes in key order, or only the one with this key.
     pub fn attributes(&self, key: Option<&str>) -> Vec<Attribute> {
         let attributes = self.committed_changes().filter_map(|change| match change {
@@ -450,10 +460,15 @@ pub fn user_digest(state: &UserState) -> u64 {
     }
     let (channels, revoked) = (state.channels().unwrap_or_default(), state.revoked());
     let attributes = state.attributes().unwrap_or_default();
-    if channels.is_empty() && revoked.is_empty() && attributes.is_empty() {
+    let mut hash = Xxh3::new();
+    if let UserState::Partial(partial) = state {
+        // An owner compares only complete states, so a requester with this one keeps asking until the record is known.
+        hash.update(&[4]);
+        partial.deletions.hash(&mut hash);
+    } else if channels.is_empty() && revoked.is_empty() && attributes.is_empty() {
         return 0;
     }
-    let mut hash = Xxh3::new();
+
     for channel in channels {
         hash.update(channel.as_str().as_bytes());
         hash.update(&[0]);

@@ -2,8 +2,6 @@
 mod draft;
 mod member_draft;
 
-use std::collections::BTreeSet;
-
 use smallvec::SmallVec;
 
 use crate::mutant::{Rule, is_disabled};
@@ -50,8 +48,6 @@ pub struct WriteMode {
     pub needs_tombstones: bool,
     /// Whether the node is notified of expired keys.
     pub reports_expiry: bool,
-    /// The first change of the current replica set. After a split, a side that has only some replicas chooses a new one.
-    pub set_chosen_at: Stamp,
 }
 
 /// The effect that a request would have on the table.
@@ -83,12 +79,6 @@ pub struct Execution<'a> {
     removed: SmallMap<ValueKey, ()>,
     /// A key of each flushed key space.
     flushed: Vec<ValueKey>,
-    /// Whether a step has changed a value that was written by a multi-key transaction.
-    continues_transaction: bool,
-    /// The keys that a command of a batch has written as a transaction; `None` if the request is one command.
-    linked_keys: Option<BTreeSet<ValueKey>>,
-    /// Whether the steps may depend on values that their sender has read.
-    has_guards: bool,
     /// Whether a step could have added data.
     may_grow: bool,
     /// The size of what the steps that only read have returned.
@@ -111,9 +101,6 @@ impl<'a> Execution<'a> {
             written,
             removed,
             flushed: Vec::new(),
-            continues_transaction: false,
-            linked_keys: None,
-            has_guards: false,
             may_grow: false,
             read_bytes: 0,
             returns_removed: false,
@@ -136,12 +123,6 @@ impl<'a> Execution<'a> {
 
     /// Like [`Self::run_request`], for the writes of a script that has finished.
     pub fn run_script(mut self, script: ScriptResult, now: Millis) -> Result<Executed, ErrorCode> {
-        if !script.lone_keys.is_empty() {
-            let keys = script.transaction.steps.iter().map(|step| &step.key);
-            self.linked_keys =
-                Some(keys.filter(|key| !script.lone_keys.contains(*key)).cloned().collect());
-        }
-
         let script_bytes = script.reply.len();
         let reply = match self.run(&script.transaction, SCRIPT_CHANGE_BYTES_MAX) {
             Some(ValueReply::Executed(_)) => Some(ValueReply::Script(script.reply)),
@@ -212,7 +193,6 @@ impl<'a> Execution<'a> {
         for guard in guards {
             self.remove_if_expired(&guard.key);
         }
-        self.has_guards = !guards.is_empty();
         self.execute_steps(steps, bytes_max).map(ValueReply::Executed)
     }
 
@@ -227,8 +207,6 @@ impl<'a> Execution<'a> {
         for steps in batch.commands() {
             let budget = budget_of(steps).min(TRANSACTION_BYTES_MAX - returned_bytes);
             let outcomes = self.execute_steps(steps, budget)?;
-            self.link_keys(steps, &outcomes);
-
             returned_bytes += outcomes.iter().map(StepOutcome::returned_bytes).sum::<usize>();
             all.extend(outcomes);
             if returned_bytes >= PAGE_BYTES {
@@ -236,23 +214,6 @@ impl<'a> Execution<'a> {
             }
         }
         Some(ValueReply::Executed(all))
-    }
-
-    /// Marks the keys that a command of a batch has written as a request of its own would. Otherwise a merge would roll
-    /// back plain writes together with their neighbours, or only half of a transaction.
-    fn link_keys(&mut self, steps: &[ValueStep], outcomes: &[StepOutcome]) {
-        let linked = self.linked_keys.get_or_insert_default();
-        let mut writes = (steps.iter().zip(outcomes))
-            .filter_map(|(step, outcome)| (step.writes() && outcome.is_done()).then_some(step));
-        let Some(first) = writes.clone().next() else { return };
-
-        if std::mem::take(&mut self.continues_transaction)
-            || writes.clone().any(|step| step.key != first.key)
-        {
-            linked.extend(writes.map(|step| step.key.clone()));
-        } else if writes.any(ValueStep::is_blind_write) {
-            linked.remove(&first.key);
-        }
     }
 
     /// Stops as soon as the steps have returned or copied too many bytes, so that the work is bounded.
@@ -301,9 +262,6 @@ impl<'a> Execution<'a> {
             return run(draft);
         }
         let value = self.table.step_input(&step.key, !step.is_blind_write(), self.now);
-        // A transaction from before a split is never rolled back, so neither are the changes that build on it.
-        let in_transaction =
-            value.as_ref().and_then(|it| it.transaction) >= Some(self.mode.set_chosen_at);
         if value.is_none() {
             self.remove_if_expired(&step.key);
         }
@@ -312,13 +270,6 @@ impl<'a> Execution<'a> {
         let deletes_unseen = self.mode.is_partial
             && (&step.edit, &step.condition) == (&ValueEdit::Delete, &Condition::Always);
         if step.writes() && outcome.is_done() || deletes_unseen {
-            // A plain `SET` doesn't build on the transaction, so a merge must not undo it.
-            if in_transaction && draft.exists() && (self.has_guards || !step.is_blind_write()) {
-                self.continues_transaction = true;
-                if let Some(linked) = &mut self.linked_keys {
-                    linked.insert(step.key.clone());
-                }
-            }
             self.removed.remove(&step.key);
             self.written.insert(step.key.clone(), draft);
         }
@@ -384,37 +335,37 @@ impl<'a> Execution<'a> {
     /// TTLs count from `now`.
     pub fn into_change(self, now: Millis) -> (ValuesSnapshot, Vec<ValueKey>) {
         let Self { stamp, mode, .. } = self;
-        // Keys that move to this slot together are otherwise unrelated.
-        let is_move = || self.written.keys().any(|key| key.space() == KeySpace::LAYOUT);
-        let in_transaction = self.written.len() > 1 && !is_move() || self.continues_transaction;
-        let snapshot = |key, value, in_transaction| ValueSnapshot {
+        let snapshot = |key, value| ValueSnapshot {
             key,
             stamp,
             value,
             deleted_ago_ms: 0,
             committed: false,
-            in_transaction,
+            in_transaction: false,
         };
         let mut change = ValuesSnapshot::new(stamp.epoch);
         change.deltas.extend(self.flushed.into_iter().map(|key| ValueDelta::FlushSpace { key }));
         for (key, mut draft) in self.written {
-            let in_transaction =
-                self.linked_keys.as_ref().map_or(in_transaction, |linked| linked.contains(&key));
             draft.age(now.since(self.now));
             match draft.into_write(key.space() != KeySpace::Jobs) {
-                Write::Replace(value) => change.values.push(snapshot(key, value, in_transaction)),
+                Write::Replace(value) => change.values.push(snapshot(key, value)),
                 Write::Members(members, ttl_ms) => {
                     change.deltas.push(members.into_delta(key, ttl_ms))
                 }
                 Write::Patch(patches, ttl_ms) => {
-                    change.deltas.push(ValueDelta::Patch { key, patches, ttl_ms, in_transaction });
+                    change.deltas.push(ValueDelta::Patch {
+                        key,
+                        patches,
+                        ttl_ms,
+                        in_transaction: false,
+                    });
                 }
                 Write::Update(StoredValue { bytes: appended, ttl_ms, .. }) => {
                     change.deltas.push(ValueDelta::Update {
                         key,
                         appended,
                         ttl_ms,
-                        in_transaction,
+                        in_transaction: false,
                     });
                 }
             }

@@ -15,18 +15,14 @@ orbweb_primitives::rules! {
     CheckGuards = "check-guards",
     /// A job stays in its queue until its worker acknowledges it.
     JobsAreLeased = "jobs-are-leased",
-    /// With `partition = "majority"`, a value table replaces one that is too old to compare.
-    MajorityHasOneHistory = "majority-has-one-history",
+    /// A value table replaces one that is too old to compare.
+    OldTableIsOutdated = "old-table-is-outdated",
     /// An owner reports a key as expired only once its replicas have deleted it.
     ExpiryIsLogged = "expiry-is-logged",
-    /// When two diverged value tables are merged, a conflicting transaction is rolled back as a whole.
-    AtomicRollback = "atomic-rollback",
     /// A follower installs its owner's value table or keeps its own, and never merges the two by key.
     OnlyOwnersMerge = "only-owners-merge",
     /// Two collections that were changed on both sides of a partition are merged member by member.
     MergeMembers = "merge-members",
     /// Every replica applies the removal of a member.
     ReplicateRemovals = "replicate-removals",
-    /// A merge rolls transactions back only to a table that has all changes from before the split.
-    RollbackNeedsSharedPast = "rollback-needs-shared-past",
 }

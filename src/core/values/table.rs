@@ -60,8 +60,6 @@ pub struct StepInput {
     pub value: StoredValue,
     /// The size of the value, even if its bytes are omitted.
     pub size: usize,
-    /// Its stamp, if a multi-key transaction wrote it.
-    pub transaction: Option<Stamp>,
 }
 
 /// The values and jobs of one slot, with the cached replies that depend on them.
@@ -109,8 +107,6 @@ pub struct ValueTable {
     touched_at: Millis,
     /// See [`Self::take_conflicts`].
     conflicts: u64,
-    /// Whether a table that is too old to compare is outdated, and can't have diverged.
-    has_one_history: bool,
 }
 
 static EMPTY_TABLE: ValueTable = ValueTable {
@@ -136,7 +132,6 @@ static EMPTY_TABLE: ValueTable = ValueTable {
     keep_tombstones_until: Millis(0),
     touched_at: Millis(0),
     conflicts: 0,
-    has_one_history: false,
 };
 
 impl HasEmpty for ValueTable {
@@ -253,7 +248,7 @@ impl ValueTable {
             false => StoredValue::string(Bytes::new(), ttl_ms),
         };
         let size = last.collection().map_or_else(|| last.content_bytes(), |it| it.bytes());
-        Some(StepInput { value, size, transaction: last.in_transaction.then_some(last.stamp) })
+        Some(StepInput { value, size })
     }
 
     /// The current state of a key, if it is known to be committed.
@@ -364,14 +359,8 @@ impl ValueTable {
     }
 
     fn merge_value(&mut self, snapshot: &ValueSnapshot, now: Millis) {
-        let ValueSnapshot {
-            key,
-            stamp,
-            value,
-            deleted_ago_ms: deleted_ms,
-            committed,
-            in_transaction,
-        } = snapshot;
+        let ValueSnapshot { key, stamp, value, deleted_ago_ms: deleted_ms, committed, .. } =
+            snapshot;
         if *committed {
             self.committed = self.committed.max(*stamp);
         }
@@ -402,23 +391,17 @@ impl ValueTable {
                     now,
                 )
             }
-            Some(StoredValue { bytes, ttl_ms, .. }) => LastChange::new(
-                *stamp,
-                bytes.clone(),
-                ttl_ms.map(|ms| now + ms),
-                *in_transaction,
-                now,
-            ),
-            None => {
-                LastChange::new(*stamp, Bytes::new(), Some(now - *deleted_ms), *in_transaction, now)
+            Some(StoredValue { bytes, ttl_ms, .. }) => {
+                LastChange::new(*stamp, bytes.clone(), ttl_ms.map(|ms| now + ms), now)
             }
+            None => LastChange::new(*stamp, Bytes::new(), Some(now - *deleted_ms), now),
         };
         self.insert(key.clone(), last, value.is_some());
     }
 
     /// The usual write: a small string replaces an earlier one. This needs one look-up, and moves no entry.
     fn try_overwrite(&mut self, snapshot: &ValueSnapshot, now: Millis) -> bool {
-        let ValueSnapshot { key, stamp, value: Some(value), in_transaction, .. } = snapshot else {
+        let ValueSnapshot { key, stamp, value: Some(value), .. } = snapshot else {
             return false;
         };
         let Some(last) = self.live.get_mut(key) else { return false };
@@ -428,7 +411,7 @@ impl ValueTable {
         }
         let (size, fingerprint, deadline) =
             (last.memory_size(key), last.fingerprint(key), last.deadline(key));
-        last.overwrite(*stamp, value, *in_transaction, now);
+        last.overwrite(*stamp, value, now);
         self.bytes = self.bytes + last.memory_size(key) - size;
         self.keys_fingerprint =
             self.keys_fingerprint.wrapping_sub(fingerprint).wrapping_add(last.fingerprint(key));

@@ -112,6 +112,11 @@ impl NodeReport {
         self.quorum.as_ref().is_some_and(|quorum| quorum.blocked)
     }
 
+    /// Whether the node serves, and has a quorum.
+    pub fn serves_values(&self) -> bool {
+        self.serving != ServingState::No && self.quorum.as_ref().is_none_or(|it| !it.lacks_quorum)
+    }
+
     /// The placeholder report for a node that doesn't respond. All its numbers are 0.
     pub fn unresponsive(id: NodeId, client_url: String, link_address: Option<String>) -> Self {
         Self {
@@ -186,7 +191,11 @@ object! {
     members: u32 = required(Unsigned, "The number of members, including the missing ones.");
     counted: bool = required(Bool, "Whether the node is one of them.");
     missing: Vec<MissingMember> = required(List(&Object(MISSING_MEMBER), UNBOUNDED), "The members that aren't live.");
-    blocked: bool = required(Bool, "Whether it serves only after more nodes have started, or after `recover_cluster`.");
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    casting_vote: Option<NodeName> = optional(Text, "The member that decides an even split, if their number is even.");
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    lacks_quorum: bool = optional(Bool, "Whether its side has no quorum now, and so serves no values.");
+    blocked: bool = required(Bool, "Whether it serves values only after more nodes have started, or after `recover_cluster`.");
     #[serde(default, skip_serializing_if = "Option::is_none")]
     waits: Option<String> = optional(Text, "For which nodes it waits before it serves, and why.");
 }

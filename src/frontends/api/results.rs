@@ -188,8 +188,9 @@ pub(super) struct ChangeResult {
     pub(super) copies: Option<u8>,
 }
 
-pub(super) const CHANGE_RESULT: &[FieldSpec] =
-    &[optional("copies", Unsigned, "The number of nodes that store the change.")];
+pub(super) const COPIES_FIELD: FieldSpec =
+    optional("copies", Unsigned, "The number of nodes that store the change.");
+pub(super) const CHANGE_RESULT: &[FieldSpec] = &[COPIES_FIELD];
 
 /// Result of `session_get`.
 #[derive(Serialize)]

@@ -27,7 +27,6 @@ pub(crate) async fn report(
         let health = LocalHealth {
             is_disk_blocked: disk.as_ref().is_some_and(|disk| disk.blocks_acknowledgements()),
             is_catching_up: status.is_catching_up,
-            has_forgotten_earlier_members: status.has_forgotten_earlier_members,
         };
         membership.send_if_modified(|previous| std::mem::replace(previous, health) != health);
     }

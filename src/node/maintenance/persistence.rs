@@ -12,7 +12,7 @@ use crate::node::maintenance::recovery::{
 };
 use orbweb_api::{NodeContext, NodeReport, NodeState, ServingState};
 use orbweb_client::mailbox::EngineSender;
-use orbweb_config::{Config, Partition};
+use orbweb_config::Config;
 use orbweb_delivery::event::Event;
 use orbweb_delivery::state_machine::StateMachine;
 use orbweb_engine::EngineHandle;
@@ -173,9 +173,7 @@ impl Persistence {
             // The node is standalone, so its previous peers can't connect.
             (on_disk.members, on_disk.votes) = (Members::default(), None);
         }
-        if config.partition == Partition::Majority {
-            on_disk.require_membership_for_votes();
-        }
+        on_disk.require_membership_for_votes();
         let has_lost_records = *has_lost_records;
         for (number, damage) in damaged {
             tracing::warn!(file = %segment_path(path, *number).display(), %damage, records_lost = has_lost_records, "data.damaged");

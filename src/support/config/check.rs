@@ -9,8 +9,7 @@ use super::error::Problem;
 use super::permissions::Permissions;
 use super::web_origin::OriginPattern;
 use super::{
-    Config, GatewayWorkerConfig, ListenerProtocol, Namespace, Partition, RecoveryMode,
-    SlowConsumerPolicy,
+    Config, GatewayWorkerConfig, ListenerProtocol, Namespace, RecoveryMode, SlowConsumerPolicy,
 };
 
 mod events;
@@ -123,26 +122,16 @@ impl Config {
     }
 
     fn mesh_warnings(&self) -> impl Iterator<Item = String> {
-        // The secret and the seeds may come from the environment, which the check of a file ignores.
-        let may_serve_alone =
-            self.partition == Partition::Majority && self.bootstrap_expect.is_none();
-        let warnings = [
-            (
-                may_serve_alone,
-                "`partition` is majority, but `bootstrap_expect` isn't set: a node that restarts empty and reaches no other may serve alone, and grant locks that are held; set it to the number of nodes",
-            ),
-            (
-                self.tls.accept_derived && self.tls.ca.is_some(),
-                "`tls.accept_derived` is on, so peers need no certificate from `tls.ca`: remove it once all nodes have one",
-            ),
-        ];
-        warnings.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned())
+        let accepts_derived = self.tls.accept_derived && self.tls.ca.is_some();
+        let warning = "`tls.accept_derived` is on, so peers need no certificate from `tls.ca`: remove it once all nodes have one";
+        accepts_derived.then(|| warning.to_owned()).into_iter()
     }
 
     /// Reports contradictions in the settings for links between nodes.
     fn mesh_conflicts(&self, problems: &mut Vec<String>) {
         let mesh_settings = [
             ("join", !self.join.is_empty()),
+            ("weight", self.weight == 0),
             ("mesh_listen", self.mesh_listen.is_some()),
             ("mesh_advertise", self.mesh_advertise.is_some()),
             ("tls.ca", self.tls.ca.is_some()),

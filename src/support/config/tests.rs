@@ -218,8 +218,8 @@ fn invalid_value_errors_name_key_value_origin_and_allowed_values() {
             "`slots` is \"65536\" (flag --slots), but must be a whole number from 16 to 65535",
         ),
         (
-            flag("weight", "0"),
-            "`weight` is \"0\" (flag --weight), but must be a whole number from 1 to 64",
+            flag("weight", "65"),
+            "`weight` is \"65\" (flag --weight), but must be a whole number from 0 to 64",
         ),
         (
             flag("name", "a b"),
@@ -480,13 +480,6 @@ fn likely_mistakes_cause_warnings() {
     assert!(warnings[2].contains("a.org:99999"));
     let level = flag("client.allow_anonymous", "true").flag("log.level", "warning").config();
     assert_eq!(level.warnings(), ["`log.level` is \"warning\", which means \"warn\""]);
-}
-
-#[test]
-fn a_majority_without_bootstrap_expect_causes_a_warning_even_without_seeds() {
-    let majority = || flag("client.allow_anonymous", "true").flag("partition", "majority");
-    assert!(majority().config().warnings()[0].contains("bootstrap_expect"));
-    assert_eq!(majority().flag("bootstrap_expect", "3").config().warnings(), [""; 0]);
 }
 
 #[test]

@@ -42,9 +42,8 @@ declare_settings! {
         /// Whether the name of each expired key is published to `__keyevent@DB__:expired`, as Redis does with
         /// `notify-keyspace-events KEx`. Must be the same on all nodes.
         pub notify_expired: bool = false => cluster_wide;
-        /// With `partition = "serve"`, how long values are refused while all their replicas are missing. A side with at
-        /// least half of the members then resumes without them: keys are absent, and counters restart. Declared caches
-        /// resume after 5 s.
+        /// How long users wait while all replicas of their revocations are missing. They then get in with tokens that are
+        /// newer than that. Values wait for their replicas without a limit.
         pub replica_wait: Duration = Duration::from_millis(ValueSettings::default().replica_wait_ms) =>
             allowed("a duration from 5s to 365d"),
             check(|wait| (5..=365 * 86_400).contains(&wait.as_secs()));

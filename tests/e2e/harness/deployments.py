@@ -157,7 +157,9 @@ def pod_command(it: Deployment, node: Machine, name: str, pod: dict[str, Any]) -
     env |= it.secrets if container.get("envFrom") else {}
     for item in container["env"]:
         key = item.get("valueFrom", {}).get("secretKeyRef", {}).get("key")
-        if key is None or key in it.secrets:
+        if reference := item.get("valueFrom", {}).get("configMapKeyRef"):
+            env[item["name"]] = only(objects, "ConfigMap")["data"][reference["key"]]
+        elif key is None or key in it.secrets:
             env[item["name"]] = it.secrets[key] if key else item.get("value", name)
     command = container.get("command") or [*image_config()["Entrypoint"], *container["args"]]
     return node.container_command(command, env, f"{security['runAsUser']}:{security['runAsGroup']}")

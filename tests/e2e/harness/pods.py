@@ -67,8 +67,8 @@ class Kubernetes:
             "ORBWEB_TOKEN_HMAC_SECRET": TOKEN_SECRET,
             "ORBWEB_API_KEYS": API_KEY,
         }
-        config = only(objects, "ConfigMap")["data"]
-        for name, text in config.items():
+        self._config: dict[str, str] = only(objects, "ConfigMap")["data"]
+        for name, text in self._config.items():
             (nodes.directory / name).write_text(text)
         self._container = only(objects, "StatefulSet")["spec"]["template"]["spec"]["containers"][0]
 
@@ -86,6 +86,8 @@ class Kubernetes:
 
     def _value(self, item: dict[str, Any], pod: str) -> str:
         if "valueFrom" in item:
+            if reference := item["valueFrom"].get("configMapKeyRef"):
+                return self._config[reference["key"]]
             if item["valueFrom"] == {"fieldRef": {"fieldPath": "spec.nodeName"}}:
                 return f"host-of-{pod}"
             assert item["valueFrom"] == {"fieldRef": {"fieldPath": "metadata.name"}}

@@ -143,7 +143,14 @@ async def redis_cluster(size: int, on_disk: bool = True, **options: object) -> A
         for node in nodes:
             open_redis(node)
         await start_all(nodes)
+        await eventually(lambda: all_have_a_quorum(nodes))
         yield nodes
+
+
+async def all_have_a_quorum(nodes: Cluster) -> bool:
+    """A first node without seeds is ready before it founds its cluster."""
+    reports = [await node.members() for node in nodes]
+    return not any((it.get("quorum") or {}).get("lacks_quorum") for report in reports for it in report.values())
 
 
 async def owner_first(nodes: Cluster, key: str = "probe") -> list[Node]:

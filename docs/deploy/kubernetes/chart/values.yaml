@@ -57,8 +57,8 @@ ports:
 # Further ports that the Service offers, such as those of `gatewayworker.listeners`: [{ name: devices, port: 7273 }]
 extraPorts: []
 
-# With `partition = "majority"` in `config`: how many pods must run before a new cluster serves. Keep it equal to `replicas`.
-bootstrapExpect: 3
+# How many pods must run before a new cluster serves values; 0 = all `replicas`.
+bootstrapExpect: 0
 
 # A volume for each node, which keeps its data while all pods are gone. Without it, the data is in an emptyDir, which ends
 # with its pod. An upgrade keeps what is installed: see docs/reference/chart.md#persistent-volumes.

@@ -1,5 +1,5 @@
 //! Nodes join, and a partition cuts them off from the members just after one of them has seen one. They then restart,
-//! or get company. With `partition = "serve"` they begin to serve, whichever part of the cluster's state they have got by
+//! or get company. With `partition = "serve"` they begin to serve channels, whichever part of the cluster's state they have got by
 //! then. With `"majority"`, they are as many as `bootstrap_expect`.
 //!
 //! I25: they report no key of the cluster as absent, and none with the value from an old disk.
@@ -21,10 +21,7 @@ use crate::harness::setup::{mesh_address, node_name, seed};
 use crate::whole_nodes::{Cluster, STABLE_AFTER};
 use counters::Counters;
 
-/// Slots wait for missing replicas for this long, in the scenarios whose faults outlast that.
-pub(crate) const REPLICA_WAIT: Duration = Duration::from_secs(6);
-/// Longer than the timers of a join and a claim together, and than the membership keeps a missing node. All such periods
-/// of one partition are shorter than `values.replica_wait`.
+/// Longer than the timers of a join and a claim together, and than the membership keeps a missing node.
 const WATCH_DURATION: Duration = Duration::from_secs(15);
 /// Shorter than the wait for a silent seed, by the time that the next dial may take.
 const SILENCE_MS_MAX: u64 = 1_000;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use orbweb_config::{Config, Partition};
+use orbweb_config::Config;
 use tokio::time::sleep;
 
 use super::kill_owner::check_positions_recovered;
@@ -69,7 +69,7 @@ async fn replace_by_foreign_node(cluster: &mut Cluster, machine: usize) -> anyho
 
     let config = Config {
         name: "other".parse()?,
-        partition: Partition::Serve,
+        bootstrap_expect: None,
         ..cluster.setup.config(machine, false)
     };
     cluster.start_foreign_node_with(machine, config).await?;

@@ -108,7 +108,7 @@ fn check_not_lost(observation: &Observation) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// No lock is ever released, so each one that was granted has a holder, even after a split brain.
+/// No lock is ever released, so each one that was granted has a holder, even after a recovery.
 fn check_locks_kept(observation: &Observation) -> anyhow::Result<()> {
     for (&lock, history) in observation.histories.range(FIRST_LOCK..) {
         let is_granted =

@@ -11,8 +11,8 @@ pub(super) struct ProgressOracle {
     intact: BTreeSet<usize>,
     /// The nodes to which all others have handed over, so that only they may have the latest data.
     successors: BTreeSet<usize>,
-    /// Whether a node was replaced since the cluster last served.
-    has_new_names: bool,
+    /// Whether a node was replaced, or lost the votes on its disk, since the cluster last served.
+    has_newcomers: bool,
     /// The nodes that were cloned. A majority may have passed their votes to the clones.
     cloned: BTreeSet<usize>,
 }
@@ -27,6 +27,11 @@ impl ProgressOracle {
         self.intact.remove(&number);
     }
 
+    /// Records that a node has a disk without votes. No node can know that the one with them runs nowhere else.
+    pub(super) fn record_blank_disk(&mut self) {
+        self.has_newcomers = true;
+    }
+
     /// Records that a new node takes the role of this one. `running` are the other nodes that run.
     pub(super) fn record_replacement(&mut self, number: usize, running: &BTreeSet<usize>) {
         // A membership of one node can't identify the former member that a new name replaces. So stopped nodes don't count.
@@ -34,7 +39,7 @@ impl ProgressOracle {
             self.intact.retain(|it| running.contains(it));
         }
         self.record_wipe(number);
-        self.has_new_names = true;
+        self.has_newcomers = true;
     }
 
     pub(super) fn record_clone(&mut self, original: usize) {
@@ -51,7 +56,7 @@ impl ProgressOracle {
     /// Records that these nodes have run together for longer than all timers, and serve.
     pub(super) fn record_serving(&mut self, running: &BTreeSet<usize>) {
         self.intact.extend(running);
-        self.has_new_names = false;
+        self.has_newcomers = false;
         if running.len() > 1 {
             self.successors.clear();
         }
@@ -80,12 +85,12 @@ impl ProgressOracle {
 
     /// Whether a drain must end. `running` includes the draining node.
     pub(super) fn must_drain(&self, running: &BTreeSet<usize>) -> bool {
-        self.must_serve(running) || running.len() == self.nodes && !self.has_new_names
+        self.must_serve(running) || running.len() == self.nodes && !self.has_newcomers
     }
 
     /// Whether the cluster may need an operator, even when a node runs in each role.
     pub(super) fn may_need_operator(&self, running: &BTreeSet<usize>) -> bool {
-        (self.has_new_names || !self.cloned.is_empty())
+        (self.has_newcomers || !self.cloned.is_empty())
             && !self.must_serve(&(running - &self.cloned))
     }
 }

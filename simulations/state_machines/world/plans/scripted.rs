@@ -42,8 +42,7 @@ const SUPERVISE_MS: u64 = 100;
 /// After the faults, clients try up to this many times, at this interval, until all their requests succeed.
 const ATTEMPTS_MAX: usize = 8;
 const ATTEMPT_INTERVAL_MS: u64 = 5_000;
-/// After this many failed attempts, an operator runs `orbweb recover`, if the oracle allows that. With `partition =
-/// "serve"`, there is no operator.
+/// After this many failed attempts, an operator runs `orbweb recover`, if the oracle allows that.
 const ATTEMPTS_BEFORE_RECOVERY: usize = 4;
 
 /// The number of the node that boots from a copied disk.
@@ -62,8 +61,7 @@ pub(crate) struct Observation {
     pub(crate) has_whole_disks: bool,
     /// Whether the slot has started empty a second time, or had an unclean failover.
     pub(crate) has_resumed_without_values: bool,
-    /// Whether the slot must serve in the end even if its values are lost: `partition` is `serve`, or an operator has
-    /// recovered the cluster.
+    /// Whether the slot must serve in the end even if its values are lost: an operator has recovered the cluster.
     pub(crate) must_resume: bool,
     /// I24: the first time that the cluster made no progress although it had to.
     pub(crate) no_progress: Option<String>,
@@ -309,6 +307,7 @@ impl ScriptedWorld {
         if self.world.has_disks() {
             self.world.disks.by_node.insert(number, Disk::default());
             self.world.observe_wipe(number);
+            self.oracle.record_blank_disk();
         }
         self.oracle.record_wipe(number);
         self.has_lost_disk = true;
@@ -318,6 +317,7 @@ impl ScriptedWorld {
         self.kill(number);
         self.world.damage_disk(number)?;
         self.world.observe_damage(number);
+        self.oracle.record_blank_disk();
         self.oracle.record_wipe(number);
         self.has_lost_disk = true;
         Ok(())
@@ -408,8 +408,7 @@ impl ScriptedWorld {
         let (mut successes, mut last_attempt_at, mut has_recovered) = (0, 0, false);
         for attempt in 0..ATTEMPTS_MAX {
             let is_stuck = attempt >= ATTEMPTS_BEFORE_RECOVERY && successes == 0;
-            let is_majority = self.world.config.majority;
-            if is_stuck && is_majority && self.oracle.may_need_operator(&self.running()) {
+            if is_stuck && self.oracle.may_need_operator(&self.running()) {
                 has_recovered = true;
                 self.world.recover_cluster()?;
             }
@@ -440,7 +439,6 @@ impl ScriptedWorld {
                 it.history.origins.len() > 1
                     || it.history.has_unclean_failover_since(&Default::default())
             });
-        let must_resume = has_recovered || !self.world.config.majority;
         let World { clients, mut observer, .. } = self.world;
         Ok(Observation {
             histories: clients.histories,
@@ -450,7 +448,7 @@ impl ScriptedWorld {
             last_attempt_at,
             has_whole_disks,
             has_resumed_without_values,
-            must_resume,
+            must_resume: has_recovered,
             no_progress: self.no_progress,
         })
     }

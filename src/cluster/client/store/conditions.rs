@@ -1,4 +1,4 @@
-//! Tracks the layout of the cluster, and whether this node has been unable to serve for long. The store then fails
+//! Tracks the layout of the cluster, and whether this node has been unable to serve values for long. The store then fails
 //! fast, so that callers know that their requests didn't run. A request that was sent would time out with an unknown
 //! outcome.
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
@@ -56,7 +56,8 @@ impl ClusterConditions {
     /// Updates the conditions from the cluster state of the node `me`. Call this several times a second.
     pub fn observe(&self, me: Incarnation, cluster_state: &ClusterState, now: Millis) {
         // A node outside the view is joining or draining, and forwards its requests to the owners.
-        let is_unavailable = !cluster_state.serving.is_allowed() && cluster_state.view.contains(me);
+        let may_serve = cluster_state.serving.is_allowed() && cluster_state.has_quorum;
+        let is_unavailable = !may_serve && cluster_state.view.contains(me);
         let unavailable_since = &mut *lock(&self.unavailable_since);
         *unavailable_since = is_unavailable.then(|| unavailable_since.unwrap_or(now));
         let is_long_ago = |time| now.since(time) >= OWNER_TIMEOUT_MS;

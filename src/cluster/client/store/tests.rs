@@ -35,6 +35,7 @@ fn sole_owner() -> SharedStateMachine {
         names,
         copies: 1,
         serving,
+        has_quorum: true,
         protocol_version: PROTOCOL_MAX,
         ..ClusterState::default()
     };

@@ -332,6 +332,17 @@ fn a_seed_that_a_member_left_before_this_node_joined_is_stored() {
 }
 
 impl Fixture {
+    /// Advances the time, while the peers agree to each member set of this node.
+    fn run_with_votes(&mut self, ms: u64) {
+        for _ in 0..ms / TICK_MS {
+            let state = self.member_tracker.quorum.state();
+            for peer in &mut self.observations {
+                Arc::make_mut(&mut peer.member).metadata.quorum = state.clone();
+            }
+            self.observe_after(TICK_MS);
+        }
+    }
+
     /// The nodes that this one would wait for if it lost power now.
     fn last_known(&mut self) -> Vec<String> {
         let stored = self.observe_after(TICK_MS).members_to_save(&[]);
@@ -342,10 +353,10 @@ impl Fixture {
 #[test]
 fn a_restart_waits_for_a_member_that_has_just_failed_unless_it_was_replaced() {
     let mut fixture = fixture();
-    fixture.run_for(1_000);
+    fixture.run_with_votes(orbweb_members::quorum::DIALERS_WAIT_MS + 1_000);
     fixture.observations.pop();
     fixture.linked.pop();
-    fixture.run_for(1_000);
+    fixture.run_with_votes(1_000);
     assert_eq!(fixture.last_known(), ["a", "b", "c"]);
 
     let mut new = observation("d", 4);
@@ -357,7 +368,7 @@ fn a_restart_waits_for_a_member_that_has_just_failed_unless_it_was_replaced() {
         member.metadata.links.sort();
     }
     fixture.observations.push(new);
-    fixture.run_for(1_000);
+    fixture.run_with_votes(1_000);
     assert_eq!(fixture.last_known(), ["a", "b", "d"]);
 }
 

@@ -3,13 +3,12 @@ use std::collections::BTreeSet;
 
 use super::{MetadataError, encode_list, invalid_value, parse_list};
 use orbweb_members::quorum::{
-    Durability, EARLIER_MEMBERS_MAX, MemberSet, Membership, NAMES_MAX, NameHash, Names,
-    QuorumState, REMOVED_MAX, SETS_MAX,
+    Durability, MemberSet, Membership, NAMES_MAX, NameHash, Names, QuorumState, REMOVED_MAX,
+    SETS_MAX,
 };
-use orbweb_protocol::ids::NodeId;
 
-/// Gossip key of the whole state: `COMMITTED;DURABILITY;FORMER NAME;VERSION:NAMES,…;REMOVED;MISSING;SIZE;EARLIER;WITNESSED`,
-/// with hexadecimal numbers. `EARLIER` is `NAME:INCARNATION,…`.
+/// Gossip key of the whole state: `COMMITTED;DURABILITY;FORMER NAME;VERSION:NAMES,…;REMOVED;;;;WITNESSED`, with hexadecimal
+/// numbers. Release 0.7 fills the three empty fields with `partition = "serve"`, and always the second of them.
 pub(crate) const MEMBERSHIP: &str = "members";
 const DURABILITIES: [(Durability, &str); 3] = [
     (Durability::Memory, "memory"),
@@ -19,7 +18,7 @@ const DURABILITIES: [(Durability, &str); 3] = [
 
 /// The value of the key [`MEMBERSHIP`].
 pub(crate) fn encode(state: &QuorumState) -> String {
-    let Membership { committed, sets, removed, earlier, witnessed } = &state.membership;
+    let Membership { committed, sets, removed, witnessed } = &state.membership;
     let names = |set: &MemberSet| encode_list(set.names.iter().map(|name| name.0));
     let versioned: Vec<_> =
         sets.iter().map(|set| format!("{:x}:{}", set.version, names(set))).collect();
@@ -27,16 +26,12 @@ pub(crate) fn encode(state: &QuorumState) -> String {
         DURABILITIES.iter().find(|(it, _)| *it == state.durability).map_or("", |(_, text)| text);
     let former_name = encode_list(state.former_name.map(|name| name.0).into_iter());
     let (versioned, removed) = (versioned.join(","), encode_list(removed.iter().map(|it| it.0)));
-    let missing = encode_list(state.missing.iter().map(|name| name.0));
-    let size = state.size.map_or(String::new(), |size| format!("{size:x}"));
-    let earlier: Vec<_> =
-        earlier.iter().map(|it| format!("{}:{}", it.name, it.incarnation)).collect();
     let witnessed = encode_list(witnessed.iter().map(|name| name.0));
 
     // Empty fields at the end are left out.
-    let optional = format!(";{size};{};{witnessed}", earlier.join(","));
+    let optional = format!(";;;{witnessed}");
     let optional = optional.trim_end_matches(';');
-    format!("{committed:x};{durability};{former_name};{versioned};{removed};{missing}{optional}")
+    format!("{committed:x};{durability};{former_name};{versioned};{removed};{optional}")
 }
 
 pub(super) fn parse<'a>(
@@ -64,27 +59,16 @@ fn parse_fields(text: &str) -> Option<QuorumState> {
     let sets: BTreeSet<_> =
         fields.next()?.split_terminator(',').map(parse_set).collect::<Option<_>>()?;
     let removed = parse_list(MEMBERSHIP, fields.next().unwrap_or(""), NameHash).ok()?;
-    let missing = parse_list(MEMBERSHIP, fields.next().unwrap_or(""), NameHash).ok()?;
-    let size = fields.next().and_then(|size| u16::from_str_radix(size, 16).ok());
-    let earlier = fields.next().unwrap_or("").split_terminator(',');
-    let earlier: Vec<_> = earlier.map(parse_node).collect::<Option<_>>()?;
-    let witnessed = parse_list(MEMBERSHIP, fields.next().unwrap_or(""), NameHash).ok()?;
+    let abstains = fields.nth(1).is_some_and(|size| !size.is_empty());
+    let witnessed = parse_list(MEMBERSHIP, fields.nth(1).unwrap_or(""), NameHash).ok()?;
 
-    let fits = sets.len() <= SETS_MAX
-        && removed.len() <= REMOVED_MAX
-        && earlier.len() <= EARLIER_MEMBERS_MAX;
+    let fits = sets.len() <= SETS_MAX && removed.len() <= REMOVED_MAX;
     fits.then_some(QuorumState {
-        membership: Membership { committed, sets, removed, earlier, witnessed },
+        membership: Membership { committed, sets, removed, witnessed },
         durability: DURABILITIES.iter().find(|(_, it)| *it == durability)?.0,
         former_name: parse_names(former_name).map(|names| names[0]),
-        missing,
-        size,
+        abstains,
     })
-}
-
-fn parse_node(text: &str) -> Option<NodeId> {
-    let (name, incarnation) = text.split_once(':')?;
-    Some(NodeId { name: name.parse().ok()?, incarnation: incarnation.parse().ok()? })
 }
 
 /// Returns `None` unless there is at least one name.

@@ -107,14 +107,13 @@ fn the_membership_is_gossiped_with_versions() {
         },
         durability: Durability::Unsaved,
         former_name: Some(NameHash(7)),
-        missing: vec![NameHash(5)],
-        size: Some(18),
+        abstains: false,
     };
     let metadata = MemberMetadata { quorum, ..sample_metadata() };
     let mut pairs: BTreeMap<_, _> = metadata.to_pairs().into_iter().collect();
     assert_eq!(
         pairs[MEMBERSHIP],
-        "a;unsaved;00000007;a:000000010000000200000003,b:00000002;00000004;00000005;12"
+        "a;unsaved;00000007;a:000000010000000200000003,b:00000002;00000004;"
     );
     assert_eq!(parse_pairs(&pairs), Ok(metadata));
 
@@ -129,7 +128,6 @@ fn the_membership_is_gossiped_with_versions() {
         "a;lost;;",
         "a;saved;;b:",
         "a;saved;;00000002",
-        "0;saved;;;;;;n1",
         "ffffffffffffffff;saved;;",
     ] {
         pairs.insert(MEMBERSHIP.to_owned(), invalid.to_owned());
@@ -145,13 +143,17 @@ fn the_membership_is_gossiped_with_versions() {
 }
 
 #[test]
-fn the_found_members_follow_the_fields_of_release_0_6() {
+fn the_witnessed_members_follow_the_fields_of_release_0_7() {
     let mut metadata = sample_metadata();
-    metadata.quorum.membership.earlier = vec![crate::fixtures::live_member("n1", 10).id];
     metadata.quorum.membership.witnessed = vec![NameHash(6)];
 
-    let pairs: BTreeMap<_, _> = metadata.to_pairs().into_iter().collect();
-    assert_eq!(pairs[MEMBERSHIP], "0;memory;;;;;;n1:0000000000000000000000000000000a;00000006");
+    let mut pairs: BTreeMap<_, _> = metadata.to_pairs().into_iter().collect();
+    assert_eq!(pairs[MEMBERSHIP], "0;memory;;;;;;;00000006");
+    assert_eq!(parse_pairs(&pairs), Ok(metadata.clone()));
+
+    let counts_alone = "0;memory;;;;00000005;3;n1:0000000000000000000000000000000a;00000006";
+    pairs.insert(MEMBERSHIP.to_owned(), counts_alone.to_owned());
+    metadata.quorum.abstains = true;
     assert_eq!(parse_pairs(&pairs), Ok(metadata));
 }
 
@@ -191,7 +193,6 @@ fn invalid_values_are_errors_not_panics() {
         (DISTRUSTED, "0123456"),
         (LINKS, "ééééaaaa"),
         (STATE, "asleep"),
-        (WEIGHT, "0"),
         (WEIGHT, "65"),
         (SLOTS, "-1"),
         (COPIES, "0"),

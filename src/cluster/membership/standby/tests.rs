@@ -3,11 +3,7 @@ use super::Impairment::{Disk, Probation, Stalls};
 use super::*;
 use crate::fixtures::{live_member, snapshot_of};
 
-const WELL: LocalHealth = LocalHealth {
-    is_disk_blocked: false,
-    is_catching_up: false,
-    has_forgotten_earlier_members: false,
-};
+const WELL: LocalHealth = LocalHealth { is_disk_blocked: false, is_catching_up: false };
 
 /// The indexes of the members on standby.
 fn standby(impairments: &[Option<Impairment>]) -> Vec<u128> {

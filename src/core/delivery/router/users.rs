@@ -71,7 +71,8 @@ impl Subscriptions {
         let body = match user {
             UserState::Subscriptions(_)
             | UserState::WithRevocations { .. }
-            | UserState::Record(_) => DeliveryBody::Record(user),
+            | UserState::Record(_)
+            | UserState::Partial(_) => DeliveryBody::Record(user),
             UserState::Status(status) => {
                 let data = status.to_json().into();
                 DeliveryBody::ephemeral(Arc::new(Message { data, ..Message::default() }))

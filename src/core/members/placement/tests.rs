@@ -244,3 +244,20 @@ proptest! {
         prop_assert_eq!(Placement::compute(&view, 128), Placement::compute(&reversed, 128));
     }
 }
+
+#[test]
+fn a_witness_is_in_no_preference_list() {
+    let member = |node: u128, weight| {
+        let name = format!("n{node}").parse().unwrap();
+        Member { id: NodeId { name, incarnation: Incarnation(node) }, weight }
+    };
+    let lists = |members: &[Member]| {
+        let placement = Placement::compute(&View::new(members.to_vec()), 64);
+        Vec::from_iter((0..64).map(|slot| Vec::from_iter(placement.preference_list(Slot(slot)))))
+    };
+
+    let [first, witness, second] = [member(1, 1), member(2, 0), member(3, 1)];
+    let with_witness = lists(&[first.clone(), witness.clone(), second.clone()]);
+    assert_eq!(with_witness, lists(&[first, second]));
+    assert!(lists(&[witness]).iter().all(Vec::is_empty));
+}

@@ -1,4 +1,4 @@
-//! Changes the membership with `partition = "majority"`. This is joint consensus, as in Raft, over gossip.
+//! Changes the membership. This is joint consensus, as in Raft, over gossip.
 //!
 //! Each node gossips the member sets that it remembers: the last committed one, and those proposed since. The nodes
 //! that are *present*, in the view or leaving it, need a majority of each. A member of such a view proposes that view
@@ -7,32 +7,34 @@
 //!
 //! A node without a vote remembers the committed set that it has *witnessed*, and starts no cluster without a majority of
 //! its names. Otherwise new nodes that are cut off while they join would form a second majority.
+//!
+//! The founders of a cluster get their votes by name. Once all have them on their disks, the membership is *established*:
+//! from then on, a vote belongs to its disk, and a node is proposed only when it has one.
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Count, Durability, MemberSet, Membership, NAMES_MAX, Names, Observation, Peer, Quorum,
-    REMOVED_MAX, SETS_MAX, is_quorum, member_sets, with_state,
+    REMOVED_MAX, SETS_MAX, member_sets, with_state,
 };
 use crate::mutant::{Rule, is_disabled};
 use crate::names::{contains, is_majority, sorted};
-use crate::serving::{Decision, MemberSets, WaitReason, decide};
+use crate::serving::{Decision, MemberSets, Side, WaitReason, check_quorum, decide};
 use orbweb_primitives::ids::Incarnation;
 use orbweb_primitives::time::Millis;
 
 #[cfg(test)]
 mod tests;
 
-/// A recovery raises the version by this much, so that it also replaces the sets of nodes that are missing.
-const RECOVERY_VERSIONS: u64 = 1 << 32;
-
 impl Quorum {
-    pub(super) fn count_by_consensus(
+    /// Counts the `side` of the present nodes, and changes the membership if that has a quorum.
+    pub(super) fn count(
         &mut self,
         now: Millis,
         observation: Observation<'_>,
+        side: &Side,
     ) -> Count {
-        // A leaving node without a vote won't have one after a restart either, so it needn't consent to its removal.
-        let is_removed = |peer: &Peer<'_>| peer.is_leaving() && !peer.state.remembers();
+        // A leaving node that abstains can't consent to its removal.
+        let is_removed = |peer: &Peer<'_>| peer.is_leaving() && peer.state.abstains;
         let (removed, live): (Vec<_>, Vec<_>) =
             observation.live.iter().copied().partition(is_removed);
         let removed = sorted(removed.iter().map(Peer::name));
@@ -42,19 +44,18 @@ impl Quorum {
         let present: Vec<_> =
             live.iter().copied().filter(|peer| observation.is_present(peer)).collect();
         let merged = merge(&present, &self.membership, &removed);
-        let decision = match fits(&merged.sets) {
-            true => decide(
-                &self.counted_sets(&merged),
-                &self.present_side(observation),
-                self.policy,
-                observation.copies,
+        let members = self.counted_sets(&merged);
+        let (decision, has_quorum) = match fits(&merged.sets) {
+            true => (
+                decide(&members, side, self.policy, observation.copies),
+                check_quorum(&members, side, self.policy).is_ok(),
             ),
-            false => Decision::Wait(WaitReason::NoMajority),
+            false => (Decision::Wait(WaitReason::NoMajority), false),
         };
 
         // A node gets a vote only on the side of the majority. In a minority, it would complete a second one.
         let me = observation.me;
-        if !is_quorum(decision) {
+        if !has_quorum {
             self.unchanged = None;
         } else if !observation.stalled && present.iter().any(|peer| peer.id.incarnation == me) {
             self.membership = merged;
@@ -69,6 +70,7 @@ impl Quorum {
         Count {
             members: self.counted_sets(&merge(&present, &self.membership, &removed)),
             decision,
+            has_quorum,
             live_members: self.counted_sets(&merge(&live, &self.membership, &removed)),
         }
     }
@@ -80,7 +82,7 @@ impl Quorum {
         let latest = staying.clone().filter(|it| it.is_agreed()).max_by_key(|it| it.committed);
         if let Some(set) = latest.and_then(|membership| membership.sets.first()) {
             self.witnessed.clone_from(&set.names);
-        } else if self.witnessed.is_empty() && !is_disabled(Rule::AdoptEarlierMembers) {
+        } else if self.witnessed.is_empty() && !is_disabled(Rule::AdoptWitnessed) {
             self.witnessed = sorted(staying.flat_map(|it| &it.witnessed).copied());
         }
 
@@ -100,14 +102,17 @@ impl Quorum {
 
     /// Takes the next step towards a membership that equals the view: commits the latest set, or proposes another.
     fn change(&mut self, now: Millis, me: Incarnation, present: &[Peer<'_>]) {
-        let staying = sorted(present.iter().filter(|peer| !peer.is_leaving()).map(Peer::name));
+        let staying = || present.iter().filter(|peer| !peer.is_leaving());
         let latest = match self.membership.sets.last() {
             Some(latest) if self.membership.is_agreed() => latest.clone(),
             _ => {
-                self.membership = Membership::of(MemberSet { version: 1, names: staying });
+                let names = sorted(staying().map(Peer::name));
+                self.membership = Membership::of(MemberSet { version: 1, names });
                 return;
             }
         };
+        let establishes = !latest.is_established() && staying().all(has_stored_vote);
+        let staying = sorted(staying().filter(|it| may_be_member(it, &latest)).map(Peer::name));
         let is_stable = self.is_stable(now, &staying, &latest);
         let seen = all_names(present);
         self.forgotten.retain(|name| contains(&latest.names, name) && !contains(&seen, name));
@@ -120,8 +125,16 @@ impl Quorum {
             return self.commit(latest);
         }
 
-        let names = self.next_names(&latest.names, staying, present);
-        if names == latest.names && is_only_latest {
+        let have_disks = present.iter().all(|it| it.state.durability != Durability::Memory);
+        if have_disks && self.leavers.may_be_full_stop(now) {
+            return;
+        }
+
+        let names = match have_disks {
+            true => self.with_retained(&latest.names, staying, present),
+            false => staying,
+        };
+        if names == latest.names && is_only_latest && !establishes {
             self.former_name.take_if(|_| sets.len() == 1);
             return;
         }
@@ -143,8 +156,8 @@ impl Quorum {
             || is_stable;
 
         let mut sets = sets.clone();
-        sets.insert(MemberSet { version: latest.version + 1, names });
-        if is_due && fits(&sets) {
+        sets.insert(latest.next(names, establishes));
+        if is_due && fits(&sets) && sets.last().is_some_and(|it| !it.names.is_empty()) {
             self.membership.sets = sets;
         }
     }
@@ -156,16 +169,16 @@ impl Quorum {
         self.membership = Membership { removed, ..Membership::of(latest) };
     }
 
-    /// The set that should follow `latest`. An even number of nodes needs the same majority as one node more. So a set of
-    /// an even size also gets a node that is leaving or has gone: it counts at once if it returns with its disk.
-    fn next_names(&self, latest: &Names, mut staying: Names, present: &[Peer<'_>]) -> Names {
-        let have_disks = present.iter().all(|it| it.state.durability != Durability::Memory);
-        if !have_disks || !staying.len().is_multiple_of(2) || is_disabled(Rule::RetainMembers) {
+    /// The set that should follow `latest`. In a set of an even size, the loss of one half may be the loss of the casting
+    /// vote. So such a set also gets a node that is leaving or has gone: it counts at once if it returns with its disk.
+    fn with_retained(&self, latest: &Names, mut staying: Names, present: &[Peer<'_>]) -> Names {
+        if !staying.len().is_multiple_of(2) || is_disabled(Rule::RetainMembers) {
             return staying;
         }
 
         // A leaving node is the most likely to return.
-        let leaving = present.iter().filter(|it| it.is_leaving()).map(Peer::name).min();
+        let leaving = present.iter().filter(|it| it.is_leaving() && it.state.remembers());
+        let leaving = leaving.map(Peer::name).min();
         let seen = all_names(present);
         let removed = &self.membership.removed;
         let candidates = if staying.len() < latest.len() {
@@ -188,10 +201,20 @@ impl Quorum {
 pub(super) fn recovered(own: &Membership, live: &[Peer<'_>]) -> Membership {
     let known = live.iter().map(|peer| &peer.state.membership).chain([own]);
     let latest = known.flat_map(|membership| &membership.sets).map(|set| set.version).max();
-    Membership::of(MemberSet {
-        version: latest.unwrap_or(0) + RECOVERY_VERSIONS,
-        names: sorted(live.iter().map(Peer::name)),
-    })
+    Membership::of(MemberSet::recovered(latest.unwrap_or(0), sorted(live.iter().map(Peer::name))))
+}
+
+fn has_stored_vote(peer: &Peer<'_>) -> bool {
+    peer.state.remembers() && peer.state.durability == Durability::Saved
+}
+
+/// A new member without a vote could leave the others without a majority, and only a majority could give it one.
+fn may_be_member(peer: &Peer<'_>, latest: &MemberSet) -> bool {
+    !latest.is_established()
+        || !peer.state.keeps_votes()
+        || has_stored_vote(peer)
+        || contains(&latest.names, &peer.name())
+        || is_disabled(Rule::VoteBeforeMember)
 }
 
 /// Merges the memberships of these nodes with this node's own.

@@ -2,6 +2,7 @@
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{FORMAT_MAX, Record, SegmentError, SegmentHeader};
+use crate::ids::NodeId;
 use crate::membership::Membership;
 use crate::msgpack;
 use crate::peer::SlotSnapshot;
@@ -64,12 +65,11 @@ pub fn append(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::enc
 /// Newer parts follow their record, where older releases ignore them: the archive of a snapshot, and the found members
 /// and the layout of a membership.
 fn encode(bytes: &mut Vec<u8>, record: &Record) -> Result<(), rmp_serde::encode::Error> {
-    if let Record::Membership { membership: Membership { earlier, witnessed, .. }, layout, .. } =
-        record
-        && (!earlier.is_empty() || !witnessed.is_empty() || layout.is_some())
+    if let Record::Membership { membership: Membership { witnessed, .. }, layout, .. } = record
+        && (!witnessed.is_empty() || layout.is_some())
     {
         rmp_serde::encode::write(bytes, record)?;
-        return rmp_serde::encode::write(bytes, &(earlier, witnessed, layout));
+        return rmp_serde::encode::write(bytes, &(Vec::<NodeId>::new(), witnessed, layout));
     }
 
     let archive = record.snapshot().map_or(&[][..], SlotSnapshot::archive);
@@ -92,7 +92,13 @@ fn decode(encoded: &[u8]) -> Result<Record, msgpack::DecodeError> {
     }
 
     if let Record::Membership { membership, layout, .. } = &mut record {
-        (membership.earlier, membership.witnessed, *layout) = msgpack::decode(rest)?;
+        // Release 0.7 lists the members that it has found with `partition = "serve"` first.
+        let found: Vec<NodeId>;
+        (found, membership.witnessed, *layout) = msgpack::decode(rest)?;
+        if membership.witnessed.is_empty() {
+            membership.witnessed =
+                Membership::default().names_with(found.iter().map(|it| &it.name));
+        }
     } else if let Some(snapshot) = record.snapshot_mut() {
         snapshot.set_archive(msgpack::decode(rest)?);
     }
@@ -209,20 +215,21 @@ mod tests {
     }
 
     #[test]
-    fn release_0_6_reads_a_membership_without_the_found_members_and_the_layout() {
-        let record = |earlier, witnessed, layout| Record::Membership {
-            membership: Membership { earlier, witnessed, ..Membership::local(vec![NameHash(7)]) },
+    fn the_members_that_release_0_7_has_found_count_as_witnessed() {
+        let member = NodeId { name: "n1".parse().unwrap(), incarnation: Incarnation(1) };
+        let record = |witnessed, layout| Record::Membership {
+            membership: Membership { witnessed, ..Membership::local(vec![NameHash(7)]) },
             addresses: Vec::new(),
             layout,
         };
-        let member = NodeId { name: "n1".parse().unwrap(), incarnation: Incarnation(1) };
-        let whole = record(vec![member], vec![NameHash(8)], Some("text".to_owned()));
+        let whole = record(vec![NameHash::of(&member.name)], Some("text".to_owned()));
         let mut bytes = Vec::new();
         append(&mut bytes, &whole).unwrap();
+        assert_eq!(read_record(&bytes, 0), Ok((whole.clone(), bytes.len())));
 
-        assert_eq!(read_record(&bytes, 0), Ok((whole, bytes.len())));
-        let body = &bytes[LENGTH_BYTES + CHECKSUM_BYTES + SKIPPED_BY_OLD_RELEASES.len()..];
-        assert_eq!(msgpack::decode::<Record>(body).unwrap(), record(Vec::new(), Vec::new(), None));
+        let mut released = rmp_serde::to_vec(&whole).unwrap();
+        rmp_serde::encode::write(&mut released, &([member], [0; 0], "text")).unwrap();
+        assert_eq!(decode(&released).unwrap(), whole);
     }
 
     #[test]

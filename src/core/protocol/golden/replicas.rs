@@ -215,6 +215,13 @@ pub(super) fn with_lost_revocations() -> Vec<PeerFrame> {
     frames
 }
 
+/// The state of a user whose replicas are missing (version 9).
+pub(super) fn partial_record() -> PeerFrame {
+    let deletions = vec![UserChange::Unsubscribe(channel())];
+    let user = UserState::Subscriptions(Vec::new()).into_partial(deletions);
+    PeerFrame::Response { number: 5, response: Response::User(user) }
+}
+
 /// The frames that say how long slots have waited for their replicas (version 8).
 pub(super) fn with_waits() -> Vec<PeerFrame> {
     let mut frames = frames();

@@ -27,7 +27,7 @@ pub struct ValueSnapshot {
     pub deleted_ago_ms: u64,
     /// Whether the change is known to be committed.
     pub committed: bool,
-    /// Whether a transaction has written the key together with others, and it wasn't deleted alone since (version 5).
+    /// Release 0.7 sets it for a key that a transaction has written together with others. Nothing reads it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_transaction: bool,
 }

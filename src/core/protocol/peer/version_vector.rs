@@ -166,24 +166,6 @@ impl VersionVector {
         self.remembered().any(|it| it.last == 0 && is_unknown(it))
     }
 
-    /// The term from which this history had all changes of `other` until the two diverged. `None` if it may lack any:
-    /// one of them started empty, or this one continued without a registered replica.
-    pub fn shares_past_since(&self, other: &Self) -> Option<u64> {
-        let has_same_origins =
-            self.origins.iter().map(|it| it.id).eq(other.origins.iter().map(|it| it.id));
-        if !has_same_origins
-            || !self.is_comparable_to(other)
-            || self.has_unclean_failover_since(other)
-        {
-            return None;
-        }
-
-        // Only `other` may since have merged the changes that an earlier unclean failover has lost.
-        let unclean_terms = self.remembered().filter(|it| it.last == 0).map(|it| it.term);
-        let archived_since = self.archive.first().map_or(u64::MAX, |it| it.term);
-        unclean_terms.chain(self.origins.iter().map(|it| it.horizon.min(archived_since))).max()
-    }
-
     /// Whether adding another history would leave this one unchanged. Unlike [`Self::covers`], this also holds for
     /// origins beyond [`HISTORY_ORIGINS_MAX`].
     pub fn absorbs(&self, other: &Self) -> bool {

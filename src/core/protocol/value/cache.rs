@@ -33,7 +33,7 @@ pub struct ValueSettings {
     pub reports_expiry: bool,
     /// The size from which the values of a slot count as large; `None` = the default. Simulations lower it.
     pub large_slot_bytes: Option<usize>,
-    /// With `partition = "serve"`, how long a slot waits for missing replicas before it resumes without their values.
+    /// How long users wait for the missing replicas of their revocations.
     pub replica_wait_ms: u64,
 }
 
@@ -46,14 +46,6 @@ impl Default for ValueSettings {
             large_slot_bytes: None,
             replica_wait_ms: 300_000,
         }
-    }
-}
-
-impl ValueSettings {
-    /// Whether there is a key, and each one belongs to a declared cache.
-    pub fn are_cached<'a>(&self, keys: impl IntoIterator<Item = &'a ValueKey>) -> bool {
-        let mut keys = keys.into_iter().peekable();
-        keys.peek().is_some() && keys.all(|key| self.caches.iter().any(|cache| cache.matches(key)))
     }
 }
 

@@ -1,8 +1,6 @@
 //! Scripts that run on the node of a slot's owner (version 5). The state machines don't interpret them: the owner
 //! passes a [`ScriptJob`] to its node, holds back other writes to the slot, and logs the [`ScriptResult`] like a
 //! transaction.
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +35,4 @@ pub struct ScriptResult {
     pub transaction: Transaction,
     /// The reply to its sender, in the frontend's format.
     pub reply: Bytes,
-    /// In a batch of scripts, the keys that no script has written together with another one. A merge treats each as a
-    /// write of its own.
-    pub lone_keys: BTreeSet<ValueKey>,
 }

@@ -103,7 +103,7 @@ impl Claim {
         cluster: &ClusterState,
         now: Millis,
     ) -> Self {
-        debug_assert!(!slots.is_empty(), "claim {number} has no slots");
+        assert!(!slots.is_empty(), "claim {number} has no slots");
         Self {
             number,
             slots,
@@ -360,7 +360,7 @@ impl Claim {
         now: Millis,
         node: &Node<A>,
     ) -> Victory {
-        debug_assert!(self.won_at.is_none(), "claim {} is won twice", self.number);
+        assert!(self.won_at.is_none(), "claim {} is won twice", self.number);
         self.won_at = Some(now);
         self.undecided.clone_from(&self.slots);
 
@@ -419,11 +419,7 @@ impl Claim {
 
     /// Releases the slots that need nothing more from this claim.
     pub(crate) fn release_decided(&mut self) {
-        debug_assert!(
-            self.won_at.is_some(),
-            "claim {} releases slots that it hasn't won",
-            self.number
-        );
+        assert!(self.won_at.is_some(), "claim {} releases slots that it hasn't won", self.number);
         self.slots.retain(|slot| self.undecided.contains(slot));
     }
 }
@@ -452,15 +448,6 @@ impl Claim {
             );
         }
         self.evidence.record_members(cluster);
-    }
-
-    /// The acceptors whose data is still arriving. They aren't missing, however long that takes.
-    pub(crate) fn senders(&self, now: Millis) -> Vec<Incarnation> {
-        let sending = self
-            .acceptors
-            .iter()
-            .filter(|(_, it)| !it.is_done() && now.since(it.heard_at) < REJOIN_WINDOW_MS);
-        sending.map(|(node, _)| *node).collect()
     }
 
     /// Passes each undecided slot to `decide`, which returns whether it is decided now.

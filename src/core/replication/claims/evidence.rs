@@ -2,9 +2,9 @@
 //! of the latest registered set has promised the slot, and the winner has pulled its data: that replica has every
 //! commit, and prevents further ones. A restarted node counts as that replica if its disk is complete.
 //!
-//! Until then the slot waits: for a replica to return, for all of them to restart, or for an operator to accept the
-//! loss. Without an agreed membership, a side with half of the members also stops after `Node::replica_wait_ms`. That
-//! is an *unclean failover*: the slot serves the data that it has.
+//! Until then the slot waits, however long that takes: for a quorum, for a replica to return, or for an operator to accept
+//! the loss. The last is an *unclean failover*: the slot serves the data that it has. Only if the nodes have no disks
+//! does the wait also end when all replicas have restarted.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -14,16 +14,13 @@ use crate::mutant::{Rule, is_disabled};
 use crate::node::Node;
 use crate::registry::{Loss, ReplicaSetRegistry, are_still_missing};
 use crate::replicated::Replicated;
-use crate::slot::{OwnerState, Recovery, Resumption};
+use crate::slot::{Recovery, Resumption};
 use orbweb_members::names::{is_majority, sorted};
 use orbweb_members::state::ClusterState;
 use orbweb_primitives::frames::{KnownReplicaSet, Predecessor, ReplicaSet};
 use orbweb_primitives::ids::{Incarnation, NodeId, Slot};
 use orbweb_primitives::membership::{NameHash, Names};
 use orbweb_primitives::time::Millis;
-
-/// The maximum number of missing replicas that a slot remembers: those of its last few failures.
-const MISSING_MAX: usize = 16;
 
 /// What the responses to a claim say about the replica sets of its slots.
 #[derive(Clone, Debug, Default)]
@@ -44,13 +41,6 @@ pub(crate) struct Evidence {
 pub(crate) struct Situation {
     /// Whether an operator has accepted any loss.
     pub(crate) is_forced: bool,
-    /// The members that this node found when it started, if it has heard from none of them. They may have the data
-    /// of any slot that has no running replica here.
-    pub(crate) unheard_members: Vec<NodeId>,
-    /// How long this claim has waited. An earlier owner may have waited longer for a slot.
-    pub(crate) waited_ms: u64,
-    /// The acceptors whose data is still arriving.
-    pub(crate) senders: Vec<Incarnation>,
     /// Whether any member is absent, or was lost without a successor.
     pub(crate) misses_node: bool,
 }
@@ -59,6 +49,8 @@ pub(crate) struct Situation {
 #[derive(Debug)]
 pub(crate) enum Verdict {
     Wait,
+    /// It waits for a quorum, but has the data of the latest set that is known on this side, apart from this loss.
+    WaitForQuorum(Option<Arc<Loss>>),
     /// It resumes. `missing` are the replicas whose data it goes on without, if it should report them.
     Resume {
         resumption: Resumption,
@@ -101,9 +93,8 @@ impl Evidence {
 
     /// Records the member sets that count now, and drops those of which a majority has responded.
     pub(super) fn record_members(&mut self, cluster: &ClusterState) {
-        let Some(sets) = &cluster.memberships else { return };
-        if cluster.serving.is_allowed() {
-            self.unheard_sets.extend(sets.iter().cloned());
+        if cluster.has_quorum && cluster.serving.is_allowed() {
+            self.unheard_sets.extend(cluster.memberships.iter().cloned());
         }
 
         let responders = sorted(
@@ -119,7 +110,6 @@ impl Evidence {
     pub(crate) fn decide<A: Replicated>(
         &self,
         slot: Slot,
-        owner: &OwnerState<A>,
         situation: &Situation,
         now: Millis,
         node: &Node<A>,
@@ -127,28 +117,17 @@ impl Evidence {
         let Node { cluster, registry, .. } = node;
         let set = registry.get(slot).map(|known| &*known.set);
 
-        // A set that only disks remember may be as old as they are: the members have gone on without these nodes.
-        let is_set_current = set.is_some_and(|set| self.has_running_replica(set));
-        let unheard_members = if is_set_current { &[] } else { &situation.unheard_members[..] };
-        let has_latest = unheard_members.is_empty() && self.has_latest(slot, registry, cluster);
-
-        let waited_ms = registry.waited_ms(slot, now).max(situation.waited_ms);
-        let is_sending =
-            |replica: &NodeId| situation.senders.iter().any(|it| self.is_run_of(*it, replica));
-        let is_overdue = node.may_abandon_replicas(waited_ms)
-            && !set.is_some_and(|it| it.replicas.iter().any(is_sending));
-
-        // Without an agreed membership, nodes that became unreachable recently may have kept serving with another set.
-        let is_too_early =
-            cluster.memberships.is_none() && set.is_some() && owner.may_miss_data(now);
-
-        if !situation.is_forced && (is_too_early || !has_latest && !is_overdue) {
-            return Verdict::Wait;
+        let has_all_commits = set.is_some_and(|set| self.has_all_commits(set));
+        let has_latest = self.has_latest(slot, registry, cluster);
+        if !has_latest && !situation.is_forced {
+            return match has_all_commits && !cluster.has_quorum {
+                true => Verdict::WaitForQuorum(self.loss(slot, true, registry, now)),
+                false => Verdict::Wait,
+            };
         }
 
         // Without this mark, a merge would discard the writes of a returning replica as uncommitted. If no set is known,
         // or all its replicas have lost writes, any missing node may have later ones.
-        let has_all_commits = set.is_some_and(|set| self.has_all_commits(set));
         let is_unclean = !has_latest || !has_all_commits && situation.misses_node;
 
         let recovery = match set {
@@ -157,10 +136,8 @@ impl Evidence {
         };
         let loss = self.loss(slot, has_latest, registry, now);
 
-        let mut missing = self.replicas_with_missing_data(set, has_latest, registry, cluster);
-        if missing.is_empty() {
-            missing.extend(unheard_members.iter().take(MISSING_MAX).cloned());
-        }
+        // An owner of release 0.7 may have resumed without some replicas, and have listed them in its set.
+        let mut missing = set.map(|set| set.missing.clone()).unwrap_or_default();
         if situation.is_forced || !are_still_missing(&mut missing, cluster) {
             missing.clear();
         }
@@ -177,30 +154,21 @@ impl Evidence {
         let is_responder = |node: Incarnation| self.responded.contains(&node);
         let Some(set) = registry.get(slot).map(|known| &*known.set) else {
             // The slot is new, or all nodes that have responded have lost its set. Only the missing ones may have it.
-            let is_new = match cluster.memberships {
-                Some(_) => cluster.absent.is_empty() && cluster.is_unanimous(is_responder),
-                None if cluster.is_minority && registry.is_active() => false,
-                None => {
-                    !cluster.may_miss_all_replicas()
-                        && self.missing_from_unknown_set(registry, cluster).next().is_none()
-                }
-            };
+            let is_new = cluster.absent.is_empty() && cluster.is_unanimous(is_responder);
             return is_new || is_disabled(Rule::UnknownSetWaits);
         };
 
         // A replica that has restarted without a complete disk may lack a commit that another one still has.
-        let all_responded =
-            || set.replicas.iter().all(|replica| self.has_responded(replica, cluster));
-        let has_replica = self.has_all_commits(set) || all_responded();
+        let has_replica = self.has_all_commits(set) || self.missing(set, cluster).next().is_none();
 
         // The set may be outdated: a restarted node has forgotten later ones, whose replicas have later commits.
         let is_informed = |node: Incarnation| {
             self.informed.get(&slot).is_some_and(|informed| informed.contains(&node))
                 || is_disabled(Rule::MajorityKnowsSet)
         };
+        let all_responded = || set.replicas.iter().all(|it| self.has_responded(it, cluster));
         let is_latest_set = || {
-            cluster.memberships.is_none()
-                || cluster.is_majority(|node| is_responder(node) && is_informed(node))
+            cluster.is_majority(|node| is_responder(node) && is_informed(node))
                 || all_responded() && cluster.is_unanimous(is_responder)
         };
 
@@ -219,12 +187,6 @@ impl Evidence {
                 || self.successor_is_complete(replica) == Some(true)
         };
         set.replicas.is_empty() || set.replicas.iter().any(is_intact)
-    }
-
-    /// Whether a replica of a set has responded that hasn't restarted since.
-    fn has_running_replica(&self, set: &ReplicaSet) -> bool {
-        set.replicas.iter().any(|replica| self.responded.contains(&replica.incarnation))
-            || is_disabled(Rule::DistrustStoredSets)
     }
 
     /// Until when the owner that chose a set may still serve reads.
@@ -271,80 +233,43 @@ impl Evidence {
         let replicas = if inherited.is_some() { Vec::new() } else { gone };
         Some(Loss::new(replicas, expires_at, now).into())
     }
-
-    /// The nodes that may have data which a slot lacks after an unclean failover.
-    fn replicas_with_missing_data(
-        &self,
-        set: Option<&ReplicaSet>,
-        has_latest: bool,
-        registry: &ReplicaSetRegistry,
-        cluster: &ClusterState,
-    ) -> Vec<NodeId> {
-        let Some(set) = set else {
-            // All nodes have restarted, so any of the unreachable ones may be the replicas.
-            let names = cluster.absent.iter().filter(|_| cluster.may_miss_all_replicas());
-            let names = names.filter_map(|name| name.parse().ok());
-            let unseen = names.map(|name| NodeId { name, incarnation: Incarnation(0) });
-            let known =
-                self.missing_from_unknown_set(registry, cluster).take_while(|_| !has_latest);
-            return unseen.chain(known.cloned()).take(MISSING_MAX).collect();
-        };
-
-        let newly_missing = self.missing(set, cluster).take_while(|_| !has_latest);
-        newly_missing.chain(&set.missing).take(MISSING_MAX).cloned().collect()
-    }
 }
 
 // Who has responded.
 impl Evidence {
-    /// The replicas of a set that have not responded.
+    /// The replicas of a set whose data may still return. A node that has the name of one, and another disk, doesn't
+    /// prove that the first disk is gone.
     pub(crate) fn missing<'a>(
         &'a self,
         set: &'a ReplicaSet,
         cluster: &'a ClusterState,
     ) -> impl Iterator<Item = &'a NodeId> {
-        set.replicas.iter().filter(|replica| !self.has_responded(replica, cluster))
-    }
-
-    /// The missing nodes that may be replicas of a slot whose set no responder knows. Restarted nodes may have got only
-    /// the sets of some owners before a partition. There are none unless a whole set fits among the runs that are missing
-    /// or have lost their data: an intact replica would know its set.
-    pub(crate) fn missing_from_unknown_set<'a>(
-        &'a self,
-        registry: &'a ReplicaSetRegistry,
-        cluster: &'a ClusterState,
-    ) -> impl Iterator<Item = &'a NodeId> {
-        let gone = registry.replicas().iter().filter(|it| !self.has_data_of(it.incarnation));
-        let may_be_whole_set = gone.clone().count() >= cluster.replication_factor()
-            && !is_disabled(Rule::RestartedMissSets);
-        gone.filter(move |replica| may_be_whole_set && !self.has_responded(replica, cluster))
-    }
-
-    /// Whether the wait for these members is over: one that has kept its data has responded, or all have. One that
-    /// has restarted empty says nothing about the others.
-    pub(crate) fn has_heard_from(&self, members: &[NodeId], cluster: &ClusterState) -> bool {
-        members.iter().any(|member| self.has_data_of(member.incarnation))
-            || members.iter().all(|member| self.has_responded(member, cluster))
+        let has_no_disk =
+            |node| !cluster.with_disk.contains(node) || is_disabled(Rule::BlankDiskIsMissing);
+        set.replicas.iter().filter(move |replica| {
+            !self.has_data_of(replica.incarnation)
+                && !self.namesakes(replica, cluster).any(has_no_disk)
+        })
     }
 
     /// Whether a replica has responded, or a later incarnation of its node.
-    pub(crate) fn has_responded(&self, replica: &NodeId, cluster: &ClusterState) -> bool {
-        let has_same_name = |node: &Incarnation| cluster.names.get(node) == Some(&replica.name);
-        self.responded.contains(&replica.incarnation)
-            || self.successor_is_complete(replica).is_some()
-            || self.responded.iter().any(has_same_name)
+    fn has_responded(&self, replica: &NodeId, cluster: &ClusterState) -> bool {
+        self.has_data_of(replica.incarnation) || self.namesakes(replica, cluster).next().is_some()
+    }
+
+    /// The nodes with the name of a replica that have responded.
+    fn namesakes<'a>(
+        &'a self,
+        replica: &'a NodeId,
+        cluster: &'a ClusterState,
+    ) -> impl Iterator<Item = &'a Incarnation> {
+        self.responded.iter().filter(|node| cluster.names.get(node) == Some(&replica.name))
     }
 
     /// Whether the node that has restored a replica's disk has responded, and if so, whether that disk was complete.
     fn successor_is_complete(&self, replica: &NodeId) -> Option<bool> {
         let (node, is_complete) = self.successors.get(&replica.incarnation)?;
         self.responded.contains(node).then_some(*is_complete || is_disabled(Rule::CompleteDisk))
-    }
-
-    /// Whether a node is a replica, or a later incarnation with its disk.
-    fn is_run_of(&self, node: Incarnation, replica: &NodeId) -> bool {
-        let successor = self.successors.get(&replica.incarnation);
-        node == replica.incarnation || successor.is_some_and(|(it, _)| *it == node)
     }
 
     /// Whether the data of a replica was pulled: from itself, or from a node that has restored its disk.

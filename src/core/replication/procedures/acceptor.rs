@@ -1,9 +1,7 @@
 //! The acceptor's side of a claim. An acceptor promises the slots, unless it has promised higher epochs. That ends its
 //! own role in them. It reports its replicas, its replica sets and what its application adds, in one or more parts.
-use std::collections::BTreeSet;
-
 use super::epochs;
-use crate::application::{Application, NodeEvent};
+use crate::application::{Application, LocalClients, NodeEvent};
 use crate::disk::Vote;
 use crate::message::{ForSlot, Measured, Message, SLOTS_PER_MESSAGE};
 use crate::mutant::{Rule, is_disabled};
@@ -19,7 +17,7 @@ pub const REPORT_PART_BYTES: usize = 256 * 1024;
 
 /// A `Message::Prepare` that has arrived.
 #[derive(Clone, Copy, Debug)]
-pub struct IncomingPrepare<'a> {
+pub(super) struct IncomingPrepare<'a> {
     /// The claimant, which owns the epochs of the terms in `ranges`.
     pub from: Incarnation,
     /// The claimant's number for the claim.
@@ -32,16 +30,6 @@ pub struct IncomingPrepare<'a> {
     pub live_hash: u64,
 }
 
-/// What the application adds to a promise.
-pub struct LocalReports<F> {
-    /// Returns its reports for a slot, with their sizes in bytes.
-    pub reports: F,
-    /// Nodes that the claimant must ask, too, even if they aren't live here.
-    pub dependents: BTreeSet<Incarnation>,
-    /// Whether a request of this node waits for the owner of one of the slots.
-    pub has_waiters: bool,
-}
-
 /// The lists of a response.
 struct Findings<R> {
     rejected: Vec<SlotEpoch>,
@@ -51,18 +39,18 @@ struct Findings<R> {
 
 impl<A: Application> Replication<A> {
     /// Handles `Message::Prepare`.
-    pub fn handle_prepare(
+    pub(super) fn handle_prepare(
         &mut self,
         prepare: IncomingPrepare<'_>,
-        local: LocalReports<impl Fn(Slot) -> Vec<Measured<A::Report>>>,
+        clients: &impl LocalClients<A>,
         cx: &mut Context<'_, A>,
     ) {
         let same_live_nodes =
             prepare.live_hash == cx.node.cluster.live_hash() || is_disabled(Rule::ListLiveNodes);
-        let findings = self.promise_all(prepare, same_live_nodes, local.reports, cx);
-        let is_unaffected = !local.has_waiters && findings.is_empty();
+        let findings = self.promise_all(prepare, same_live_nodes, |slot| clients.reports(slot), cx);
+        let is_unaffected = !clients.has_waiters() && findings.is_empty();
 
-        let mut live = local.dependents;
+        let mut live = clients.dependents();
         match same_live_nodes {
             true => live.retain(|node| !cx.node.cluster.is_live(*node)),
             false => live.extend(&cx.node.cluster.live),

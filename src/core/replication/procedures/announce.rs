@@ -53,7 +53,7 @@ impl<A: Application> Replication<A> {
     }
 
     /// Handles `Message::Owned`. This node promises the slots to their owner, so its own next claim gets a higher epoch.
-    pub fn handle_owned(
+    pub(super) fn handle_owned(
         &mut self,
         from: Incarnation,
         ranges: &[RangeTerm],

@@ -50,10 +50,7 @@ impl<A: Application> Replication<A> {
         for &slot in &slots {
             let previous = self.slots.promised(slot);
             let epoch = self.slots.start_claim(slot, number, cx.node.me);
-            debug_assert!(
-                epoch > previous,
-                "{slot:?} is claimed with {epoch:?} after {previous:?}"
-            );
+            assert!(epoch > previous, "{slot:?} is claimed with {epoch:?} after {previous:?}");
             A::on_node(NodeEvent::Claiming(slot), cx);
 
             // The previous owner may be dead, and this node would retry to pull its snapshot for ever.
@@ -75,7 +72,7 @@ impl<A: Application> Replication<A> {
 // Responses.
 impl<A: Application> Replication<A> {
     /// Handles `Message::Promise`: one part of a node's response to a claim.
-    pub fn handle_promise(
+    pub(super) fn handle_promise(
         &mut self,
         from: Incarnation,
         response: ClaimResponse<ForSlot<A::Report>>,

@@ -21,11 +21,12 @@ impl<A: Application> Replication<A> {
         }
         cx.node.set_cluster(cluster, cx.now);
 
-        match (before.serving.is_allowed(), cx.node.cluster.serving.is_allowed()) {
-            (true, false) => self.resign_incomplete_slots(cx),
-            // While this node couldn't serve, others may have taken its slots, as during a stall.
-            (false, true) => self.invalidate_leases(cx.now),
-            _ => {}
+        // While this node couldn't serve, others may have taken its slots, as during a stall.
+        let has_regained_quorum = !before.has_quorum && cx.node.cluster.has_quorum;
+        if cx.node.cluster.serving.is_allowed()
+            && (!before.serving.is_allowed() || has_regained_quorum)
+        {
+            self.invalidate_leases(cx.now);
         }
 
         self.update_voter(cx);
@@ -84,6 +85,7 @@ impl<A: Application> Replication<A> {
 
         self.check_claim_timeouts(cx);
         self.check_handovers(cx);
+        self.release_blocked_slots(cx);
         self.claim_due_slots(cx);
 
         self.check_logs(cx);
@@ -120,7 +122,7 @@ impl<A: Application> Replication<A> {
     }
 
     /// Handles `Message::CaughtUp`.
-    pub fn handle_caught_up(&mut self, owner: Incarnation, cx: &mut Context<'_, A>) {
+    pub(super) fn handle_caught_up(&mut self, owner: Incarnation, cx: &mut Context<'_, A>) {
         self.learner.record_caught_up(owner);
         self.check_caught_up(cx);
     }
@@ -136,33 +138,5 @@ impl<A: Application> Replication<A> {
     /// Whether this node is about to get slots, and doesn't have replicas of all of them yet.
     pub fn is_catching_up(&self, node: &Node<A>) -> bool {
         self.learner.is_catching_up(node.me, &node.cluster)
-    }
-
-    /// Whether this node no longer needs [`ClusterState::earlier_members`]. The application must pass that on to
-    /// membership: other starting nodes don't rely on this one until then.
-    pub fn has_forgotten_earlier_members(&self) -> bool {
-        self.learner.has_forgotten_earlier_members()
-    }
-
-    /// Handles `Message::Probe`.
-    pub fn handle_probe(
-        &self,
-        from: Incarnation,
-        lane: Lane,
-        sent_at: Millis,
-        cx: &mut Context<'_, A>,
-    ) {
-        cx.node.transit.handle_probe(from, lane, sent_at);
-    }
-
-    /// Handles `Message::ProbeReply`.
-    pub fn handle_probe_reply(
-        &self,
-        from: Incarnation,
-        lane: Lane,
-        sent_at: Millis,
-        cx: &mut Context<'_, A>,
-    ) {
-        cx.node.transit.handle_reply(from, lane, sent_at, cx.now);
     }
 }

@@ -30,7 +30,7 @@ impl<A: Application> Replication<A> {
 
     /// Handles `Message::Handover`, and claims the slots that the owner has released. The application should
     /// [`Self::resume`] those that it holds afterwards.
-    pub fn handle_handover(
+    pub(super) fn handle_handover(
         &mut self,
         owner: Incarnation,
         view_hash: u64,

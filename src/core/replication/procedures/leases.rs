@@ -108,7 +108,7 @@ impl<A: Application> Replication<A> {
     }
 
     /// Handles `Message::LeaseGrant`, and serves the requests that have waited for it.
-    pub fn handle_lease_grant(
+    pub(super) fn handle_lease_grant(
         &mut self,
         grantor: Incarnation,
         number: u64,
@@ -211,7 +211,7 @@ impl<A: Application> Replication<A> {
 // The grantor's side.
 impl<A: Application> Replication<A> {
     /// Handles `Message::LeaseRequest`: promises the listed slots to their owner, and grants the lease.
-    pub fn handle_lease_request(
+    pub(super) fn handle_lease_request(
         &mut self,
         owner: Incarnation,
         number: u64,

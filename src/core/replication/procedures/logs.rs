@@ -60,7 +60,7 @@ impl<A: Application> Replication<A> {
     }
 
     /// Handles `Message::Replicated`.
-    pub fn handle_replicated(
+    pub(super) fn handle_replicated(
         &mut self,
         from: Incarnation,
         acks: &[TailAck],
@@ -126,17 +126,14 @@ impl<A: Application> Replication<A> {
 // The follower's side.
 impl<A: Application> Replication<A> {
     /// Handles `Message::Replicate`.
-    ///
-    /// If the changes of a slot are committed as soon as this node stores them, it calls `deliver_early`. That may act
-    /// on all uncommitted changes as the owner would, and return true. Otherwise it must do nothing, and the owner acts.
-    pub fn handle_replicate(
+    pub(super) fn handle_replicate(
         &mut self,
         owner: Incarnation,
         tails: Vec<SlotTail<A::Change>>,
         mut deliver_early: impl FnMut(&mut FollowedSlot<'_, A>, &mut Context<'_, A>) -> bool,
         cx: &mut Context<'_, A>,
     ) {
-        debug_assert_ne!(owner, cx.node.me, "an owner doesn't follow itself");
+        assert_ne!(owner, cx.node.me, "an owner doesn't follow itself");
         cx.node.replies.reserve_acks(owner, tails.len());
 
         for tail in tails {

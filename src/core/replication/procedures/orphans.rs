@@ -86,7 +86,7 @@ impl<A: Application> Replication<A> {
     }
 
     /// Handles `Message::OrphanAck`.
-    pub fn handle_orphan_ack(
+    pub(super) fn handle_orphan_ack(
         &mut self,
         from: Incarnation,
         acks: &[AckedOrphan],
@@ -113,7 +113,7 @@ impl<A: Application> Replication<A> {
     /// Whether other nodes have all of this node's data, and need it neither as a registered replica nor for a majority.
     pub fn is_handoff_complete(&self, node: &Node<A>) -> bool {
         let cluster = &node.cluster;
-        let is_needed_for_majority = cluster.memberships.is_some()
+        let is_needed_for_majority = cluster.has_quorum
             && cluster.serving.is_allowed()
             && !cluster.is_majority(|_| true)
             && !is_disabled(Rule::LeaveAfterCommit);
@@ -132,7 +132,7 @@ impl<A: Application> Replication<A> {
 impl<A: Application> Replication<A> {
     /// Handles `Message::OrphanReport`. Acknowledges the orphans whose data all replicas have, and pulls those that this
     /// owner lacks, once per digest.
-    pub fn handle_orphan_report(
+    pub(super) fn handle_orphan_report(
         &mut self,
         from: Incarnation,
         orphans: &[SlotDigest],

@@ -1,4 +1,4 @@
-//! How an owner steps down: it promises the slot to another node, or it resigns. Also decides where the requests for a slot
+//! How an owner steps down: it promises the slot to another node, or releases it. Also decides where the requests for a slot
 //! go.
 use crate::application::{Application, LostSlot, NodeEvent, OwnerEvent, Route};
 use crate::mutant::{Rule, is_disabled};
@@ -6,7 +6,7 @@ use crate::node::{Context, Node};
 use crate::replicated::Replicated;
 use crate::replication::Replication;
 use crate::slot::{OwnerState, PromiseResult, Role};
-use crate::timeouts::{EARLY_LOSS_MS, RECLAIM_DELAY_MS};
+use crate::timeouts::{EARLY_LOSS_MS, FOLLOWER_TIMEOUT_MS, RECLAIM_DELAY_MS};
 use orbweb_primitives::frames::SlotEpoch;
 use orbweb_primitives::ids::{Epoch, Incarnation, Slot};
 use orbweb_primitives::time::Millis;
@@ -52,7 +52,7 @@ impl<A: Application> Replication<A> {
         new_owner: Incarnation,
         cx: &mut Context<'_, A>,
     ) {
-        debug_assert_ne!(new_owner, cx.node.me, "{slot:?} is lost to this node");
+        assert_ne!(new_owner, cx.node.me, "{slot:?} is lost to this node");
         self.snapshots.cancel(slot);
         self.schedule.wake_at(cx.now);
         if cx.node.large_slots.contains(&slot) {
@@ -100,27 +100,32 @@ impl<A: Application> Replication<A> {
         }
     }
 
-    /// Called when this node stops serving. Gives up the slots that it has just won while some nodes were missing.
-    /// Without an agreed membership, those nodes may keep writing under a lower epoch. When the partition heals, this node
-    /// would fence them and serve outdated data. Instead it must claim the slots again, which pulls their data first.
+    /// Releases the slots whose logs are blocked by registered data that this node can't commit without a quorum. Commits
+    /// are in order, so no other change could follow. The next claim starts an empty log, and leaves that data waiting.
     ///
     /// A node that has left the view never claims again. It keeps its slots, so that it can hand them over.
-    pub(super) fn resign_incomplete_slots(&mut self, cx: &mut Context<'_, A>) {
-        let cluster = &cx.node.cluster;
-        let has_left = !cluster.view.contains(cx.node.me);
-        if cluster.memberships.is_some() || has_left || is_disabled(Rule::ResignIncomplete) {
+    pub(super) fn release_blocked_slots(&mut self, cx: &mut Context<'_, A>) {
+        let Node { me, cluster, pending, .. } = &*cx.node;
+        let is_due = !cluster.has_quorum
+            && cx.node.ms_since_quorum_change(cx.now) >= FOLLOWER_TIMEOUT_MS
+            && cluster.serving.is_allowed()
+            && cluster.view.contains(*me);
+        if !is_due || is_disabled(Rule::UnblockWithoutQuorum) {
             return;
         }
 
-        let incomplete = self.slots.all_owned().filter(|slot| slot.owner.is_incomplete(cx.now));
-        for slot in incomplete.map(|slot| slot.id).collect::<Vec<_>>() {
-            let (owner, app) = self.slots.resign(slot);
+        let is_blocked = |slot: &Slot| {
+            self.slots[*slot].log().is_some_and(|log| log.first_registered_change(0).is_some())
+        };
+        for slot in Vec::from_iter(pending.unacked.iter().filter(is_blocked)) {
+            let (owner, app) = self.slots.release(slot);
             report_loss(slot, owner, app, None, cx);
+            self.schedule.wake_at(cx.now);
         }
     }
 
     /// Handles `Message::Fenced`: steps down in the slots that another node has promised to a higher epoch.
-    pub fn handle_fenced(&mut self, slots: &[SlotEpoch], cx: &mut Context<'_, A>) {
+    pub(super) fn handle_fenced(&mut self, slots: &[SlotEpoch], cx: &mut Context<'_, A>) {
         for &SlotEpoch { slot, epoch } in slots {
             if epoch > self.slots.promised(slot) && epoch.owner != cx.node.me {
                 self.promise_to(slot, epoch, cx);

@@ -9,7 +9,7 @@ use orbweb_primitives::ids::Incarnation;
 
 /// A `Message::Pulled` that has arrived.
 #[derive(Debug)]
-pub struct PulledPart<P> {
+pub(super) struct PulledPart<P> {
     /// The pull, and the place in it.
     pub id: PartId,
     /// 0 if no claim waits for the pull.
@@ -23,7 +23,7 @@ pub struct PulledPart<P> {
 // The sender's side.
 impl<A: Application> Replication<A> {
     /// Handles `Message::Pull`.
-    pub fn handle_pull(
+    pub(super) fn handle_pull(
         &mut self,
         from: Incarnation,
         id: PullId,
@@ -46,7 +46,12 @@ impl<A: Application> Replication<A> {
     }
 
     /// Handles `Message::PulledAck`.
-    pub fn handle_pulled_ack(&mut self, from: Incarnation, id: PartId, cx: &mut Context<'_, A>) {
+    pub(super) fn handle_pulled_ack(
+        &mut self,
+        from: Incarnation,
+        id: PartId,
+        cx: &mut Context<'_, A>,
+    ) {
         self.served_pulls.acknowledge(from, id, &self.slots, cx);
     }
 
@@ -61,7 +66,7 @@ impl<A: Application> Replication<A> {
 // The receiver's side.
 impl<A: Application> Replication<A> {
     /// Handles `Message::Pulled`.
-    pub fn handle_pulled(
+    pub(super) fn handle_pulled(
         &mut self,
         from: Incarnation,
         pulled: PulledPart<A::Part>,

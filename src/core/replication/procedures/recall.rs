@@ -28,14 +28,14 @@ impl<A: Application> Replication<A> {
     }
 
     /// Handles `Message::Recall`.
-    pub fn handle_recall(&self, from: Incarnation, cx: &mut Context<'_, A>) {
+    pub(super) fn handle_recall(&self, from: Incarnation, cx: &mut Context<'_, A>) {
         let (promises, is_voter) = (self.promises(), self.voter.may_vote());
         let replica_sets = self.known_sets(self.slots.iter().map(|it| it.id), cx.now, cx.node);
         cx.send(from, Lane::Data, Message::Recalled { promises, is_voter, replica_sets });
     }
 
     /// Handles `Message::Recalled`.
-    pub fn handle_recalled(
+    pub(super) fn handle_recalled(
         &mut self,
         from: Incarnation,
         promises: &[PromisedSlots],

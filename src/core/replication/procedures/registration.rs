@@ -52,7 +52,7 @@ impl<A: Application> Replication<A> {
         self.registrations.retain(is_kept);
         node.leases.retain(is_kept);
 
-        if node.registry.is_active() {
+        if node.registry.is_active() || node.cluster.has_quorum && !before.has_quorum {
             node.pending.to_reconcile.extend(self.slots.all_owned().map(|slot| slot.id));
         }
         self.count_registrations(node);
@@ -113,7 +113,7 @@ impl<A: Application> Replication<A> {
     }
 
     /// Handles `Message::Registered`.
-    pub fn handle_registered(
+    pub(super) fn handle_registered(
         &mut self,
         from: Incarnation,
         number: u64,
@@ -161,7 +161,7 @@ impl<A: Application> Replication<A> {
 // The side of all other nodes.
 impl<A: Application> Replication<A> {
     /// Handles `Message::Register`: stores the sets of an owner, unless their slots are promised to a later one.
-    pub fn handle_register(
+    pub(super) fn handle_register(
         &mut self,
         owner: Incarnation,
         number: u64,

@@ -53,7 +53,8 @@ impl ReplicationReport {
         let lacks_zone = !log.is_committed_in_zones(node.me, &node.cluster);
         self.under_replicated +=
             u32::from(replicas < wanted || lacks_zone || owner.awaits_replicas(node));
-        self.repairable += u32::from(replicas < node.cluster.view.len().min(wanted) || lacks_zone);
+        self.repairable +=
+            u32::from(replicas < node.cluster.view.storing_len().min(wanted) || lacks_zone);
     }
 }
 
@@ -90,8 +91,7 @@ impl<A: Application> Replication<A> {
     /// if there are none.
     fn unregistered_slots(&self, node: &Node<A>) -> usize {
         let Node { me, cluster, registry, pending, disk, .. } = node;
-        let has_sets = registry.is_active() || cluster.memberships.is_some();
-        if !has_sets
+        if !cluster.has_quorum
             || cluster.required_replicas() == 0
             || is_disabled(Rule::ReadyAfterRegistration)
         {

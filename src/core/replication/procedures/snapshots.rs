@@ -44,7 +44,7 @@ impl<A: Application> Replication<A> {
     }
 
     /// Handles `Message::Followed`.
-    pub fn handle_followed(
+    pub(super) fn handle_followed(
         &mut self,
         from: Incarnation,
         snapshots: &[FollowAck],
@@ -61,7 +61,7 @@ impl<A: Application> Replication<A> {
 // The follower's side.
 impl<A: Application> Replication<A> {
     /// Handles `Message::Follow`.
-    pub fn handle_follow(
+    pub(super) fn handle_follow(
         &mut self,
         owner: Incarnation,
         requests: &[FollowRequest],
@@ -184,7 +184,7 @@ impl<A: Application> Replication<A> {
 
             // A claimant would have got this node's digest from before the snapshot.
             let snapshot = self.snapshots.finish(slot);
-            debug_assert_eq!(state.promised(), snapshot.epoch, "{slot:?} was claimed meanwhile");
+            assert_eq!(state.promised(), snapshot.epoch, "{slot:?} was claimed meanwhile");
 
             A::on_replica(state, ReplicaEvent::SnapshotMerged(snapshot.snapshot_index), cx);
             if snapshot.owner_has_data && state.owner_has_data() {

@@ -119,7 +119,7 @@ impl<A: Application> OwnedSlot<'_, A> {
         cx.node.counters.changes_committed += index - log.committed();
 
         let replicas = log.replica_count(index);
-        debug_assert!(replicas > 0, "no node stores change {index}");
+        assert!(replicas > 0, "no node stores change {index}");
         let was_full = !log.has_capacity();
         let had_committed_inherited = log.has_committed_inherited();
         let mut entries = log.commit(index);

@@ -18,6 +18,11 @@ impl<A: Application> OwnedSlot<'_, A> {
         phase
     }
 
+    /// Records that a request waits for a quorum. `OwnerEvent::Unblocked` follows with the next tick.
+    pub fn wait_for_quorum(&self, node: &mut Node<A>) {
+        node.pending.blocking_requests.insert(self.id);
+    }
+
     /// Takes over the registered data under this owner's epoch, or creates it, unless that is done. Call this before a
     /// write, once the data is recovered.
     pub fn take_over(&mut self, cx: &mut Context<'_, A>) {
@@ -35,7 +40,7 @@ impl<A: Application> OwnedSlot<'_, A> {
         self.owner.set.record_takeover(index);
         self.notify(OwnerEvent::TakeOver, cx);
         let log = self.owner.log_mut().expect("the takeover was appended");
-        debug_assert_eq!(log.last(), index, "the takeover is one change");
+        assert_eq!(log.last(), index, "the takeover is one change");
 
         // A follower with different data can't continue it. It detects that when it is asked to pull a snapshot.
         if log.has_requested_snapshots() {
@@ -54,7 +59,7 @@ impl<A: Application> OwnedSlot<'_, A> {
         let next = self.next_stamp().index;
         if self.owner.set.start_confirmation(first_uncommitted, next) {
             self.notify(OwnerEvent::Confirm, cx);
-            debug_assert_eq!(self.next_stamp().index, next + 1, "the confirmation is one change");
+            assert_eq!(self.next_stamp().index, next + 1, "the confirmation is one change");
         }
         false
     }
@@ -84,8 +89,8 @@ impl<A: Application> OwnedSlot<'_, A> {
     pub(crate) fn reconcile(&mut self, cx: &mut Context<'_, A>) {
         cx.node.pending.awaiting_replicas.remove(&self.id);
 
-        // The application may want to refuse the requests that have waited for missing replicas.
-        if self.owner.recovery() == Recovery::Missing {
+        // The application may want to refuse the requests that have waited for missing replicas, or for a quorum.
+        if self.owner.recovery() == Recovery::Missing || !cx.node.cluster.has_quorum {
             return self.notify(OwnerEvent::Unblocked, cx);
         }
         if cx.node.cluster.required_replicas() == 0 {
@@ -113,11 +118,11 @@ impl<A: Application> OwnedSlot<'_, A> {
         }
     }
 
-    /// Registers an empty set, so that all nodes know that the slot has no registered data. With an agreed membership,
-    /// the next owner would otherwise wait for every member.
+    /// Registers an empty set, so that all nodes know that the slot has no registered data. The next owner would
+    /// otherwise wait for every member.
     fn register_as_empty(&self, node: &mut Node<A>) {
         let is_registered = node.registry.get(self.id).is_some_and(|it| it.set.epoch == self.epoch);
-        if node.cluster.memberships.is_some() && !is_registered {
+        if !is_registered {
             node.registry.choose(self.id, self.epoch, Vec::new(), Vec::new(), None);
         }
     }
@@ -129,25 +134,11 @@ impl<A: Application> OwnedSlot<'_, A> {
             Choice::Wait => return false,
             Choice::New(replicas) => replicas,
         };
-        debug_assert!(
-            replicas.len() >= node.cluster.required_replicas(),
-            "{replicas:?} are too few"
-        );
+        assert!(replicas.len() >= node.cluster.required_replicas(), "{replicas:?} are too few");
 
-        // A set that lacks the latest data must not replace the one that the next owner waits for.
-        let set = match self.owner.recovery() {
-            Recovery::Partial => node.registry.choose_unregistered(self.id, self.epoch, replicas),
-            _ => {
-                let missing = node.abandoned.get(&self.id).cloned().unwrap_or_default();
-                node.registry.choose(
-                    self.id,
-                    self.epoch,
-                    replicas,
-                    missing,
-                    self.owner.set.loss().cloned(),
-                )
-            }
-        };
+        let missing = node.abandoned.get(&self.id).cloned().unwrap_or_default();
+        let loss = self.owner.set.loss().cloned();
+        let set = node.registry.choose(self.id, self.epoch, replicas, missing, loss);
 
         let next = self.next_stamp().index;
         self.owner.set.record_choice(set, next);

@@ -80,7 +80,7 @@ impl FollowerState {
 
     /// Skips to the changes after a later index. A snapshot must bring those in between.
     pub(crate) fn restart(&mut self, from: u64) {
-        debug_assert!(from > self.from, "{self:?} goes back to {from}");
+        assert!(from > self.from, "{self:?} goes back to {from}");
         self.from = from;
         self.last = from;
         self.delivered_after = from;
@@ -102,7 +102,7 @@ impl FollowerState {
     /// Records whether all changes that weren't committed yet were delivered early, which commits them here.
     pub(crate) fn record_delivery(&mut self, is_delivered: bool) {
         if is_delivered {
-            debug_assert!(self.committed < self.last, "{self:?} had nothing to deliver");
+            assert!(self.committed < self.last, "{self:?} had nothing to deliver");
             self.delivered_after = self.delivered_after.min(self.committed);
             self.committed = self.last;
         } else {

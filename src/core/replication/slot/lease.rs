@@ -66,7 +66,7 @@ impl<A: Replicated> OwnerState<A> {
         if !self.has_committed_inherited() {
             return LeaseState::Missing;
         }
-        let is_alone = cluster.view.members().iter().all(|it| it.id.incarnation == *me);
+        let is_alone = cluster.view.storing().all(|it| it.id.incarnation == *me);
         if is_alone || is_disabled(Rule::ReadLease) {
             return LeaseState::Fresh;
         }

@@ -139,7 +139,7 @@ impl<A: Replicated> OwnerState<A> {
 impl<'a, A: Replicated> OwnedSlot<'a, A> {
     /// Appends a change that the application has applied to the data. Its commit is an `OwnerEvent::Committed`.
     pub fn append(mut self, change: A::Change, cx: &mut Context<'_, A>) -> &'a mut Entry<A> {
-        debug_assert_eq!(self.epoch.owner, cx.node.me, "the owner of {:?}", self.id);
+        assert_eq!(self.epoch.owner, cx.node.me, "the owner of {:?}", self.id);
         cx.node.pending.unsent.insert(self.id);
         cx.node.pending.unacked.insert(self.id);
 
@@ -161,8 +161,8 @@ impl<'a, A: Replicated> OwnedSlot<'a, A> {
 
     /// Opens the log. `started_empty`: the slot never had data.
     pub(crate) fn open_log(&mut self, started_empty: bool, cx: &mut Context<'_, A>) {
-        debug_assert!(self.replica.data().is_some(), "logs are only looked up in slots with data");
-        debug_assert!(self.owner.log.is_none(), "{:?} has a log", self.id);
+        assert!(self.replica.data().is_some(), "logs are only looked up in slots with data");
+        assert!(self.owner.log.is_none(), "{:?} has a log", self.id);
 
         self.owner.log = Some(Box::new(Log::new(started_empty)));
         self.wait_for_disk(cx);

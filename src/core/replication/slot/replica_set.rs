@@ -3,7 +3,7 @@
 //! 1. The claim finds the latest data (`claims/evidence.rs`).
 //! 2. The owner *takes it over* with a change under its own epoch.
 //! 3. It chooses a replica set among the followers that are full replicas, and registers that with a majority.
-//! 4. The set *confirms* itself with an empty change. After a split brain or a recovery, the next owner may never hear
+//! 4. The set *confirms* itself with an empty change. After a recovery, or from a restored disk, the next owner may never hear
 //!    of this set, and continue from an earlier one. A replica with an acknowledged write of this set then also knows of
 //!    a commit that the next owner lacks, even after a restart. So the two are merged, and the write isn't discarded.
 //!
@@ -23,8 +23,6 @@ pub enum Recovery {
     /// The latest data may be on missing nodes.
     #[default]
     Missing,
-    /// The same, but the application serves a part of the data that it can afford to lose.
-    Partial,
     /// From any nodes, because no replica set is known.
     Unregistered,
     /// From a replica of the last set.
@@ -61,6 +59,8 @@ enum Confirmation {
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaSetState {
     recovery: Recovery,
+    /// Whether a replica of the latest known set has responded to a claim that had no quorum.
+    has_known_replica: bool,
     /// Whether the takeover must record that no registered replica has responded.
     is_unclean: bool,
     /// Set if the slot has resumed without changes whose loss is tracked. It is registered with the next set.
@@ -124,16 +124,16 @@ impl ReplicaSetState {
         self.recovery = recovery;
         self.is_unclean = is_unclean;
         self.loss = loss;
-
-        // A set that has served only a part of the data isn't registered.
-        self.chosen = None;
     }
 
-    /// Records that the application serves a part of the data while the slot keeps waiting.
-    pub(super) fn resume_partially(&mut self) {
-        debug_assert_eq!(self.recovery, Recovery::Missing);
-        self.recovery = Recovery::Partial;
-        self.is_unclean = true;
+    /// Records that the slot waits only for a quorum, and lacks no tracked change that this side knows of but for `loss`.
+    pub(crate) fn record_known_replica(&mut self, loss: Option<Arc<Loss>>) {
+        self.has_known_replica = true;
+        self.loss = loss;
+    }
+
+    pub(super) fn has_known_replica(&self) -> bool {
+        self.has_known_replica
     }
 
     /// Records that this owner creates the data. No earlier set can have committed anything, so none is confirmed.
@@ -143,7 +143,7 @@ impl ReplicaSetState {
     }
 
     pub(crate) fn record_takeover(&mut self, index: u64) {
-        debug_assert!(index > self.takeover_index, "{self:?} is taken over again at {index}");
+        assert!(index > self.takeover_index, "{self:?} is taken over again at {index}");
         self.takeover_index = index;
     }
 

@@ -39,25 +39,25 @@ impl<A: Replicated> OwnerState<A> {
         self.set.recovery()
     }
 
-    /// Starts to serve although the latest registered data may be missing. The slot keeps waiting for its replicas.
-    pub fn resume_partially(&mut self) {
-        self.set.resume_partially();
+    /// Whether missing nodes may have later registered data. Without a quorum, that is always so.
+    pub fn may_miss_registered_data(&self, node: &Node<A>, now: Millis) -> bool {
+        !node.cluster.has_quorum || !self.has_recovered(now)
     }
 
-    /// Whether missing nodes may have later registered data.
-    pub fn may_miss_registered_data(&self, now: Millis) -> bool {
+    /// Whether the claim has found the latest registered data.
+    fn has_recovered(&self, now: Millis) -> bool {
         match self.set.recovery() {
-            Recovery::Missing | Recovery::Partial => true,
+            Recovery::Missing => false,
             Recovery::Unregistered => {
-                self.may_miss_data(now) && !is_disabled(Rule::WaitForLatestData)
+                !self.may_miss_data(now) || is_disabled(Rule::WaitForLatestData)
             }
-            Recovery::Replica { .. } => false,
+            Recovery::Replica { .. } => true,
         }
     }
 
     /// The phase isn't stored, because it also changes with the time, the registry and the followers' progress.
     pub fn set_phase(&self, node: &Node<A>, now: Millis) -> SetPhase {
-        if self.may_miss_registered_data(now) && self.set.recovery() != Recovery::Partial {
+        if self.may_miss_registered_data(node, now) {
             SetPhase::Recovering
         } else if self.replicated_index(node).is_some() {
             SetPhase::Serving
@@ -115,9 +115,10 @@ impl<A: Replicated> OwnerState<A> {
         self.set.track(self.log().map_or(0, Log::last) + 1);
     }
 
-    /// Which of the changes whose loss is tracked this owner has.
+    /// Which of the changes whose loss is tracked this owner has. Without a quorum, that leaves out those which another
+    /// side has committed since the partition.
     pub fn completeness(&self, slot: Slot, now: Millis, node: &Node<A>) -> Completeness {
-        if !self.may_miss_registered_data(now) {
+        if self.has_recovered(now) || !node.cluster.has_quorum && self.set.has_known_replica() {
             let loss = self.set.loss().filter(|loss| now < loss.expires_at);
             return loss
                 .map_or(Completeness::All, |loss| Completeness::YoungerThan(loss.age_ms(now)));
@@ -127,12 +128,11 @@ impl<A: Replicated> OwnerState<A> {
             return Completeness::All;
         }
 
-        // With an agreed membership, the slot may wait for an operator. But the missing replicas can't have committed
-        // anything since this claim. Without one, they may still serve.
+        // The slot may wait for an operator. With less than half of the members here, the missing ones most likely serve.
         let owned_ms = now.since(self.won_at());
         let waited_ms = node.registry.waited_ms(slot, now).max(owned_ms);
         match waited_ms.checked_sub(node.replica_wait_ms) {
-            Some(overdue_ms) if node.cluster.memberships.is_some() => {
+            Some(overdue_ms) if !node.cluster.is_minority => {
                 Completeness::YoungerThan(overdue_ms.min(owned_ms))
             }
             _ => Completeness::Unknown,

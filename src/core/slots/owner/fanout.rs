@@ -201,7 +201,8 @@ impl Ownership {
         now: Millis,
         out: &mut Output,
     ) {
-        self.replication.handle_fenced(slots, &mut self.node.context(now, out));
+        let fenced = orbweb_replication::Message::Fenced(slots.to_vec());
+        self.replication.handle(publisher, fenced, &(), &mut self.node.context(now, out));
 
         for SlotEpoch { slot, epoch } in slots {
             let promised = self.replication.slots.promised(*slot);

@@ -1,15 +1,17 @@
 //! Dispatches the frames for an owner, a claimant or a replica. Most belong to the replication protocol.
+use std::collections::BTreeSet;
+
 use super::Ownership;
 use super::scan::subscribers;
 use crate::slot::followed::FollowedSlot;
+use crate::slot::node_state::{Shared, SlotContext};
 use crate::slot::output::Output;
+use crate::slot::replicated::from_frame;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Slot};
-use orbweb_protocol::peer::{ChannelInterest, PeerFrame, RangeTerm, SlotTail};
+use orbweb_protocol::peer::{ChannelInterest, PeerFrame, SlotTail};
 use orbweb_protocol::time::Millis;
-use orbweb_replication::{
-    ForSlot, IncomingPrepare, LocalReports, Measured, PartId, PullId, PulledPart,
-};
+use orbweb_replication::{LocalClients, Measured, Message};
 use orbweb_users::subscribers::{Subscribers, interest_bytes, split_interest};
 
 /// The interest of this node's own clients in the slots of a claim.
@@ -18,6 +20,44 @@ pub struct LocalInterest<F> {
     pub interest: F,
     /// Whether a request waits for the owner of one of the slots.
     pub has_waiters: bool,
+}
+
+/// What a claimant must learn about this node's clients.
+struct Subscriptions<F> {
+    local: LocalInterest<F>,
+    /// The requesters that this node serves as an owner. The claimant may not know them yet.
+    requesters: BTreeSet<Incarnation>,
+}
+
+impl<F: Fn(Slot) -> Vec<ChannelInterest>> LocalClients<Shared> for Subscriptions<F> {
+    fn reports(&self, slot: Slot) -> Vec<Measured<Vec<ChannelInterest>>> {
+        let parts = split_interest((self.local.interest)(slot)).into_iter();
+        let parts = parts.map(|(channels, _)| channels).filter(|channels| !channels.is_empty());
+        parts
+            .map(|channels| Measured { size: interest_bytes(&channels), value: channels })
+            .collect()
+    }
+
+    fn dependents(&self) -> BTreeSet<Incarnation> {
+        self.requesters.clone()
+    }
+
+    fn has_waiters(&self) -> bool {
+        self.local.has_waiters
+    }
+}
+
+/// Delivers early, unless this function says that the node waits for the owner's response about a channel's position.
+struct EarlyDelivery<F>(F);
+
+impl<F: Fn(Slot, &Channel) -> bool> LocalClients<Shared> for EarlyDelivery<F> {
+    fn deliver_early(
+        &self,
+        slot: &mut orbweb_replication::FollowedSlot<'_, Shared>,
+        cx: &mut SlotContext<'_>,
+    ) -> bool {
+        FollowedSlot::borrowed(slot).deliver_early(&self.0, cx)
+    }
 }
 
 impl Ownership {
@@ -52,67 +92,20 @@ impl Ownership {
         now: Millis,
         out: &mut Output,
     ) -> Option<PeerFrame> {
+        let message = match from_frame(frame) {
+            Ok(message) => message,
+            Err(frame) => return Some(frame),
+        };
+        let is_handover = matches!(message, Message::Handover { .. });
         let (replication, cx) = (&mut self.replication, &mut self.node.context(now, out));
-        match frame {
-            PeerFrame::Promise(part) => {
-                let part = part.map_reports(|it| ForSlot { slot: it.slot, value: it.channels });
-                replication.handle_promise(from, part, cx);
-            }
-            PeerFrame::Fenced { slots } => replication.handle_fenced(&slots, cx),
-            PeerFrame::Replicated { slots } => replication.handle_replicated(from, &slots, cx),
-            PeerFrame::Follow { slots } => replication.handle_follow(from, &slots, cx),
-            PeerFrame::Followed { slots } => replication.handle_followed(from, &slots, cx),
-            PeerFrame::CaughtUp => replication.handle_caught_up(from, cx),
-            PeerFrame::Pull { claim, pull, slots } => {
-                let summaries =
-                    slots.into_iter().map(|value| ForSlot { slot: value.slot, value }).collect();
-                replication.handle_pull(from, PullId { claim, pull }, summaries, cx);
-            }
-            PeerFrame::Pulled { claim, pull, number, snapshots, last } => {
-                let parts = snapshots
-                    .into_iter()
-                    .map(|value| ForSlot { slot: value.slot, value })
-                    .collect();
-                replication.handle_pulled(
-                    from,
-                    PulledPart { id: PartId { pull, number }, claim, parts, last },
-                    cx,
-                );
-            }
-            PeerFrame::PulledAck { pull, number } => {
-                replication.handle_pulled_ack(from, PartId { pull, number }, cx)
-            }
-            PeerFrame::Register { number, sets } => {
-                replication.handle_register(from, number, &sets, cx)
-            }
-            PeerFrame::Registered { number, rejected } => {
-                replication.handle_registered(from, number, &rejected, cx)
-            }
-            PeerFrame::Recall => replication.handle_recall(from, cx),
-            PeerFrame::Recalled { promises, is_voter, replica_sets } => {
-                replication.handle_recalled(from, &promises, &replica_sets, is_voter, cx)
-            }
-            PeerFrame::NodeLeaseRequest { number, slots } => {
-                replication.handle_lease_request(from, number, &slots, cx)
-            }
-            PeerFrame::NodeLeaseGrant { number, generation, rejected } => {
-                replication.handle_lease_grant(from, number, generation, &rejected, cx);
-            }
-            PeerFrame::OrphanReport { slots } => replication.handle_orphan_report(from, &slots, cx),
-            PeerFrame::OrphanAck { slots } => replication.handle_orphan_ack(from, &slots, cx),
-            PeerFrame::Handover { view_hash, held } => {
-                replication.handle_handover(from, view_hash, held, cx);
-                for slot in cx.node.app.parked.slots() {
-                    if from != cx.node.me && replication.holder(slot, cx.node) == Some(from) {
-                        replication.resume(slot, cx);
-                    }
+        replication.handle(from, message, &(), cx);
+
+        if is_handover && from != cx.node.me {
+            for slot in cx.node.app.parked.slots() {
+                if replication.holder(slot, cx.node) == Some(from) {
+                    replication.resume(slot, cx);
                 }
             }
-            PeerFrame::Probe { lane, sent_at } => replication.handle_probe(from, lane, sent_at, cx),
-            PeerFrame::ProbeReply { lane, sent_at } => {
-                replication.handle_probe_reply(from, lane, sent_at, cx)
-            }
-            other => return Some(other),
         }
         None
     }
@@ -129,53 +122,28 @@ impl Ownership {
         out: &mut Output,
     ) {
         self.detect_stall(now);
-        self.replication.handle_replicate(
-            owner,
-            tails,
-            |slot, cx| FollowedSlot::borrowed(slot).deliver_early(&awaits_position, cx),
-            &mut self.node.context(now, out),
-        );
+        let (message, clients) = (Message::Replicate(tails), EarlyDelivery(awaits_position));
+        self.replication.handle(owner, message, &clients, &mut self.node.context(now, out));
     }
 
-    /// Responds to a claimant: promises the slots, and reports this node's data and interest for them.
+    /// Responds to the `Prepare` of a claimant: promises the slots, and reports this node's data and interest for them.
     pub fn handle_prepare(
         &mut self,
-        prepare: IncomingPrepare<'_>,
+        from: Incarnation,
+        prepare: PeerFrame,
         local: LocalInterest<impl Fn(Slot) -> Vec<ChannelInterest>>,
         now: Millis,
         out: &mut Output,
     ) {
-        // The claimant must also ask the requesters that this owner serves. It may not know them yet.
-        let claimed = prepare.ranges.iter().flat_map(|range| range.slots.iter());
-        let served = claimed.filter_map(|slot| subscribers(&self.replication.slots[slot]));
-        let dependents = served.flat_map(Subscribers::all_requesters).collect();
-
-        let reports = |slot| {
-            let parts = split_interest((local.interest)(slot))
-                .into_iter()
-                .filter(|(channels, _)| !channels.is_empty());
-            parts
-                .map(|(channels, _)| Measured { size: interest_bytes(&channels), value: channels })
-                .collect()
+        let PeerFrame::Prepare { claim, attempt, slots, live_hash } = prepare else {
+            unreachable!("{prepare:?} is no claim")
         };
-        let local = LocalReports { reports, dependents, has_waiters: local.has_waiters };
-        self.replication.handle_prepare(prepare, local, &mut self.node.context(now, out));
-    }
+        let claimed = slots.iter().flat_map(|range| range.slots.iter());
+        let served = claimed.filter_map(|slot| subscribers(&self.replication.slots[slot]));
+        let requesters = served.flat_map(Subscribers::all_requesters).collect();
 
-    /// Handles the announcement that `from` owns slots.
-    pub fn handle_owned(
-        &mut self,
-        from: Incarnation,
-        ranges: &[RangeTerm],
-        is_preferred_owner: bool,
-        now: Millis,
-        out: &mut Output,
-    ) {
-        self.replication.handle_owned(
-            from,
-            ranges,
-            is_preferred_owner,
-            &mut self.node.context(now, out),
-        );
+        let message = Message::Prepare { claim, attempt, slots, live_hash };
+        let clients = Subscriptions { local, requesters };
+        self.replication.handle(from, message, &clients, &mut self.node.context(now, out));
     }
 }

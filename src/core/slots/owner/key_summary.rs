@@ -54,7 +54,7 @@ impl Ownership {
     fn serves_values(&self, slot: &SlotState, now: Millis) -> bool {
         let phase = slot
             .owner()
-            .filter(|owned| !owned.may_miss_registered_data(now))
+            .filter(|owned| !owned.may_miss_registered_data(&self.node, now))
             .map(|owned| owned.set_phase(&self.node, now));
         self.node.cluster.required_replicas() > 0
             && matches!(phase, Some(SetPhase::Unused | SetPhase::Serving))

@@ -359,10 +359,14 @@ impl RecoveredState {
         }
     }
 
-    /// Drops the votes of a run without an agreed membership: one beside release 0.4, or with another `partition`. They
-    /// aren't those of a majority.
+    /// Drops the replica sets of a run without an agreed membership, such as one of release 0.7 with
+    /// `partition = "serve"`. No majority has registered them.
     pub fn require_membership_for_votes(&mut self) {
-        self.votes.take_if(|_| !self.members.membership.is_agreed());
+        if let Some(votes) = self.votes.as_mut().filter(|_| !self.members.membership.is_agreed()) {
+            let votes = Arc::make_mut(votes);
+            votes.runs.clear();
+            votes.replica_sets.clear();
+        }
     }
 
     fn mark_all_incomplete(&mut self) {

@@ -48,11 +48,6 @@ impl Ownership {
         self.replication.is_catching_up(&self.node)
     }
 
-    /// Whether this node no longer needs [`ClusterState::earlier_members`].
-    pub fn has_forgotten_earlier_members(&self) -> bool {
-        self.replication.has_forgotten_earlier_members()
-    }
-
     /// The latest cluster state.
     pub fn cluster_state(&self) -> &ClusterState {
         &self.node.cluster

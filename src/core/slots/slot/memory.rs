@@ -112,8 +112,10 @@ impl MemoryUsage {
 
     /// Recomputes the headroom.
     pub(crate) fn update_headroom(&mut self, cluster: &ClusterState, values_max: Option<u64>) {
-        let size =
-            ClusterSize { members: cluster.view.len(), standby: cluster.view.standby().len() };
+        let size = ClusterSize {
+            members: cluster.view.storing_len(),
+            standby: cluster.view.standby().len(),
+        };
         let max = match size.members - size.standby > usize::from(cluster.copies) {
             // Spare replicas are what this node would take over, so they use the reserve.
             true => without_reserve(self.max_bytes, size, cluster.failure_domain_len())

@@ -156,12 +156,19 @@ impl<'a> OwnedSlot<'a> {
         !is_disabled(Rule::NoGapWhileIncomplete) && self.owner.is_incomplete(now)
     }
 
+    /// Whether missing nodes may have whole streams and records that this owner lacks, however long ago they have failed.
+    pub(super) fn is_in_outage(&self, node: &NodeState, now: Millis) -> bool {
+        node.departures.outage.affects(self.owner.won_at(), now)
+    }
+
     /// Whether so many nodes were unreachable when the slot was won that only they may have some user records, and
     /// these nodes may still return.
     pub(super) fn awaits_unreachable_replicas(&self, node: &NodeState, now: Millis) -> bool {
         let won_at = self.owner.won_at();
-        (self.owner.may_miss_data(won_at) || node.cluster.may_miss_all_replicas())
+        let may_be_all_replicas = node.cluster.absent.len() >= node.cluster.replication_factor();
+        (self.owner.may_miss_data(won_at) || may_be_all_replicas)
             && now.since(won_at) < TOMBSTONE_RETENTION_MS
+            || self.is_in_outage(node, now)
     }
 
     /// The change range that ends with the next change. That must be a *tracked* change: one of an attribute, a

@@ -179,6 +179,58 @@ fn to_frame(message: MessageOf<Shared>) -> PeerFrame {
     }
 }
 
+/// The message in a frame, or that frame if it has none. `Prepare` and `Replicate` need this node's clients, and so have
+/// handlers of their own.
+#[inline]
+#[expect(clippy::result_large_err, reason = "the error is the frame itself")]
+pub(crate) fn from_frame(frame: PeerFrame) -> Result<MessageOf<Shared>, PeerFrame> {
+    Ok(match frame {
+        PeerFrame::Promise(part) => ReplicationMessage::Promise(
+            part.map_reports(|it| ForSlot { slot: it.slot, value: it.channels }),
+        ),
+        PeerFrame::Owned { slots, is_preferred_owner } => {
+            ReplicationMessage::Owned { slots, is_preferred_owner }
+        }
+        PeerFrame::Fenced { slots } => ReplicationMessage::Fenced(slots),
+        PeerFrame::Replicated { slots } => ReplicationMessage::Replicated(slots),
+        PeerFrame::Follow { slots } => ReplicationMessage::Follow(slots),
+        PeerFrame::Followed { slots } => ReplicationMessage::Followed(slots),
+        PeerFrame::CaughtUp => ReplicationMessage::CaughtUp,
+        PeerFrame::Pull { claim, pull, slots } => {
+            ReplicationMessage::Pull { claim, pull, slots: with_slots(slots, |it| it.slot) }
+        }
+        PeerFrame::Pulled { claim, pull, number, snapshots, last } => {
+            let parts = with_slots(snapshots, |it| it.slot);
+            ReplicationMessage::Pulled { claim, pull, number, parts, last }
+        }
+        PeerFrame::PulledAck { pull, number } => ReplicationMessage::PulledAck { pull, number },
+        PeerFrame::Register { number, sets } => ReplicationMessage::Register { number, sets },
+        PeerFrame::Registered { number, rejected } => {
+            ReplicationMessage::Registered { number, rejected }
+        }
+        PeerFrame::Recall => ReplicationMessage::Recall,
+        PeerFrame::Recalled { promises, is_voter, replica_sets } => {
+            ReplicationMessage::Recalled { promises, is_voter, replica_sets }
+        }
+        PeerFrame::NodeLeaseRequest { number, slots } => {
+            ReplicationMessage::LeaseRequest { number, slots }
+        }
+        PeerFrame::NodeLeaseGrant { number, generation, rejected } => {
+            ReplicationMessage::LeaseGrant { number, generation, rejected }
+        }
+        PeerFrame::OrphanReport { slots } => ReplicationMessage::OrphanReport(slots),
+        PeerFrame::OrphanAck { slots } => ReplicationMessage::OrphanAck(slots),
+        PeerFrame::Handover { view_hash, held } => ReplicationMessage::Handover { view_hash, held },
+        PeerFrame::Probe { lane, sent_at } => ReplicationMessage::Probe { lane, sent_at },
+        PeerFrame::ProbeReply { lane, sent_at } => ReplicationMessage::ProbeReply { lane, sent_at },
+        other => return Err(other),
+    })
+}
+
+fn with_slots<T>(items: Vec<T>, slot_of: impl Fn(&T) -> Slot) -> Vec<ForSlot<T>> {
+    items.into_iter().map(|value| ForSlot { slot: slot_of(&value), value }).collect()
+}
+
 /// On the wire, each of these names its own slot.
 fn values_of<T>(items: Vec<ForSlot<T>>) -> Vec<T> {
     items.into_iter().map(|item| item.value).collect()

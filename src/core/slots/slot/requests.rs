@@ -14,7 +14,7 @@ use super::node_state::{SlotContext, unpark};
 use super::output::Output;
 use super::owned::{OwnedSlot, OwnerState};
 use super::parked::OwnerRequest;
-use super::values::{OwnedValues, scope};
+use super::values::OwnedValues;
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
@@ -84,7 +84,9 @@ impl OwnedSlot<'_> {
                 // This reads nothing either: the worker takes its job with an operation.
                 PeerFrame::Query { query: Query::Values(query), .. } if query.is_wait() => false,
                 PeerFrame::Query { query: Query::Values(query), .. } => {
-                    !OwnedValues(self).accepts_reads(&scope(query), request.received_at, cx)
+                    let mut values = OwnedValues(self);
+                    !values.accepts_reads(query.keys(), request.received_at, cx)
+                        && !values.awaits_failed_disk(cx)
                 }
                 PeerFrame::Query { query: Query::Export(_), .. } => {
                     !OwnedValues(self).accepts_reads(&[], request.received_at, cx)
@@ -97,7 +99,7 @@ impl OwnedSlot<'_> {
                     let id = OperationId { requester: request.from, number: *number };
                     !self.owner.accepts_writes(self.id, cx)
                         || !self.owner.accepts_changes()
-                        || !OwnedValues(self).accepts_writes(&values.request, cx)
+                        || !OwnedValues(self).accepts_writes(cx)
                         || OwnedValues(self).awaits_script(id, &values.request, cx)
                 }
                 PeerFrame::Query { query: Query::Subscribe { .. }, channel, .. }

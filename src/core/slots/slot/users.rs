@@ -5,12 +5,15 @@ use super::outcomes::SequencedOperation;
 use super::owned::OwnedSlot;
 use super::waiters::Waiters;
 use crate::data::slot_data::SlotData;
+use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{Change, Lane, Outcome, PeerFrame};
 use orbweb_protocol::time::Millis;
-use orbweb_protocol::user::{StampedChange, Status, UserChange, UserState};
+use orbweb_protocol::user::{
+    PROTOCOL_OF_PARTIAL_RECORDS, StampedChange, Status, UserChange, UserState,
+};
 use orbweb_users::record::{RECORD_TTL_MIN_MS, StateParts, UserNotification, UserRecord};
 
 impl OwnedSlot<'_> {
@@ -28,7 +31,8 @@ impl OwnedSlot<'_> {
 
         // Connections learn of a revocation by reading the record.
         if change.is_revocation()
-            && (self.owner.may_miss_registered_data(cx.now) || self.may_miss_revocations(cx))
+            && (self.owner.may_miss_registered_data(cx.node, cx.now)
+                || self.may_miss_revocations(cx))
         {
             return Some(Outcome::Failed(if is_retry {
                 ErrorCode::Internal
@@ -189,14 +193,35 @@ impl OwnedSlot<'_> {
 
         let (parts, now) = (state_parts(cx.node), cx.now);
         match self.data().and_then(|data| known_user_state(data, channel, parts, now)) {
-            Some(state) => Ok(self.with_loss(state, cx)),
+            Some(state) => Ok(self.qualify(state, channel, cx)),
             None if channel.user().is_some() && self.may_miss_replica(now) => {
                 Err(ErrorCode::Internal)
             }
             None if channel.status_user().is_some() => Ok(UserState::Status(Status::Unknown)),
-            None if channel.inbox_user().is_some() => Ok(self.with_loss(empty_user_state(cx), cx)),
+            None if channel.inbox_user().is_some() => {
+                Ok(self.qualify(empty_user_state(cx), channel, cx))
+            }
             None => Ok(UserState::None),
         }
+    }
+
+    /// Adds to the state of an inbox what this owner may lack of its record.
+    pub(super) fn qualify(
+        &self,
+        state: UserState,
+        inbox: &Channel,
+        cx: &SlotContext<'_>,
+    ) -> UserState {
+        let state = self.with_loss(state, cx);
+        let is_partial = self.is_in_outage(cx.node, cx.now)
+            && cx.node.cluster.protocol_version >= PROTOCOL_OF_PARTIAL_RECORDS
+            && !is_disabled(Rule::MissingRecordIsUnknown);
+        if !is_partial {
+            return state;
+        }
+
+        let record = self.data().and_then(|data| data.user(inbox));
+        state.into_partial(record.map(UserRecord::deletions).unwrap_or_default())
     }
 }
 

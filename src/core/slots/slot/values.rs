@@ -36,7 +36,6 @@ use orbweb_values::large_write::{Parts, set_index};
 use orbweb_values::table::{REPLY_TTL_MS, ValueTable};
 use orbweb_values::workers::ready_for_workers;
 pub(crate) use reads::current_value;
-pub(super) use reads::scope;
 pub(crate) use removal::{KEYS_PER_CHANGE, needs_tombstones};
 
 /// The owner's handle to the values of a slot.
@@ -49,13 +48,8 @@ impl OwnedValues<'_, '_> {
 
     /// Whether an operation can be served or refused at once. A slot's first operation starts the version vector
     /// of its values.
-    pub(super) fn accepts_writes(
-        &mut self,
-        request: &ValueRequest,
-        cx: &mut SlotContext<'_>,
-    ) -> bool {
-        self.resume_caches(request.keys(), cx);
-        if self.lacks(request.keys(), cx) {
+    pub(super) fn accepts_writes(&mut self, cx: &mut SlotContext<'_>) -> bool {
+        if self.may_be_stale(cx) {
             return self.is_refusing(cx);
         }
 
@@ -67,20 +61,16 @@ impl OwnedValues<'_, '_> {
         is_confirmed || is_serving && self.confirms_after_pause() || cx.node.disk.has_failed()
     }
 
-    /// Why a request for these keys that doesn't wait can't be served either.
-    fn obstacle<'a>(
-        &self,
-        keys: impl IntoIterator<Item = &'a ValueKey>,
-        cx: &SlotContext<'_>,
-    ) -> Option<ErrorCode> {
-        if self.lacks(keys, cx) {
+    /// Why a request that doesn't wait can't be served either.
+    fn obstacle(&self, cx: &SlotContext<'_>) -> Option<ErrorCode> {
+        if self.may_be_stale(cx) {
             return Some(ErrorCode::NoReplica);
         }
         self.awaits_failed_disk(cx).then_some(ErrorCode::NoDisk)
     }
 
     /// Whether the slot has no replica set yet, and can't get one because this node's disk has failed.
-    fn awaits_failed_disk(&self, cx: &SlotContext<'_>) -> bool {
+    pub(super) fn awaits_failed_disk(&self, cx: &SlotContext<'_>) -> bool {
         cx.node.disk.has_failed() && self.0.owner.set_phase(cx.node, cx.now) != SetPhase::Serving
     }
 
@@ -93,7 +83,7 @@ impl OwnedValues<'_, '_> {
         cx: &mut SlotContext<'_>,
     ) -> Option<Outcome> {
         match status {
-            OperationStatus::Replied(_) if self.obstacle(request.keys(), cx).is_some() => {
+            OperationStatus::Replied(_) if self.obstacle(cx).is_some() => {
                 Some(Outcome::Failed(ErrorCode::Internal))
             }
             OperationStatus::Replied(reply) => {
@@ -122,7 +112,7 @@ impl OwnedValues<'_, '_> {
         request: &ValueRequest,
         cx: &mut SlotContext<'_>,
     ) -> Result<(), ErrorCode> {
-        if let Some(code) = self.obstacle(request.keys(), cx) {
+        if let Some(code) = self.obstacle(cx) {
             return Err(code);
         } else if !self.0.owner.accepts_changes() {
             return Err(ErrorCode::TooManyRequests);
@@ -139,9 +129,6 @@ impl OwnedValues<'_, '_> {
                 (executed, write.parts)
             }
             Some(ScriptPhase::Finished(script)) => {
-                if self.lacks(script.transaction.keys().chain(request.keys()), cx) {
-                    return Err(ErrorCode::NoReplica);
-                }
                 script_reads_committed = self.script_reads_committed(&script);
                 let mut executed = self.start_execution(time, cx).run_script(script, cx.now)?;
                 let parts = Parts::of(
@@ -223,7 +210,6 @@ impl OwnedValues<'_, '_> {
             is_partial: cx.node.has_missing_replicas(self.0.id),
             needs_tombstones: needs_tombstones(self.0.id, cx.now, cx.node),
             reports_expiry: cx.node.app.memory.value_settings.reports_expiry,
-            set_chosen_at: Stamp { epoch: self.0.epoch, index: self.0.owner.set_chosen_at() },
         }
     }
 

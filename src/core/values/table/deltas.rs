@@ -44,12 +44,10 @@ impl ValueTable {
                 let members = self.take_base(key, *kind, base, source, stamp);
                 self.apply_members(key, members, changes, stamp, *ttl_ms, now);
             }
-            ValueDelta::Update { key, ttl_ms, in_transaction, .. }
-            | ValueDelta::Patch { key, ttl_ms, in_transaction, .. } => {
+            ValueDelta::Update { key, ttl_ms, .. } | ValueDelta::Patch { key, ttl_ms, .. } => {
                 let Some(mut bytes) = self.remove(key).map(LastChange::into_bytes) else { return };
                 patch_string(&mut bytes, delta);
-                let last =
-                    LastChange::new(stamp, bytes, ttl_ms.map(|ms| now + ms), *in_transaction, now);
+                let last = LastChange::new(stamp, bytes, ttl_ms.map(|ms| now + ms), now);
                 self.insert(key.clone(), last, true);
             }
             ValueDelta::Remove { key, needs_tombstone } => {
@@ -57,13 +55,7 @@ impl ValueTable {
                 if !needs_tombstone {
                     self.forget(key);
                 } else if let Some(last) = self.remove(key) {
-                    let tombstone = LastChange::new(
-                        last.stamp,
-                        Bytes::new(),
-                        Some(now),
-                        last.in_transaction,
-                        now,
-                    );
+                    let tombstone = LastChange::new(last.stamp, Bytes::new(), Some(now), now);
                     self.insert(key.clone(), tombstone, false);
                 }
             }

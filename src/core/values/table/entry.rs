@@ -43,29 +43,20 @@ pub(super) struct LastChange {
     content: Content,
     /// One more than [`Self::expires_at`].
     expiry: Option<NonZeroU64>,
-    /// See [`orbweb_protocol::peer::ValueSnapshot::in_transaction`].
-    pub(super) in_transaction: bool,
     /// When the value was last written, or read on this node.
     pub(super) used_at: UsedAt,
 }
 
 impl LastChange {
-    pub(super) fn new(
-        stamp: Stamp,
-        bytes: Bytes,
-        expires_at: Option<Millis>,
-        in_transaction: bool,
-        now: Millis,
-    ) -> Self {
+    pub(super) fn new(stamp: Stamp, bytes: Bytes, expires_at: Option<Millis>, now: Millis) -> Self {
         let content = match bytes.len() <= COPIED_BYTES_MAX {
             true => Content::Copied(bytes[..].into()),
             false => Content::Shared(Box::new(SharedContent::String(bytes.into()))),
         };
         let expiry = expires_at.map(|at| NonZeroU64::MIN.saturating_add(at.0));
-        Self { stamp, content, expiry, in_transaction, used_at: UsedAt::new(now) }
+        Self { stamp, content, expiry, used_at: UsedAt::new(now) }
     }
 
-    /// A collection is never rolled back with a transaction, because it is merged member by member.
     pub(super) fn of_collection(
         stamp: Stamp,
         collection: Arc<Collection>,
@@ -73,7 +64,7 @@ impl LastChange {
         now: Millis,
     ) -> Self {
         let content = Content::Shared(Box::new(SharedContent::Collection(collection)));
-        Self { content, ..Self::new(stamp, Bytes::new(), expires_at, false, now) }
+        Self { content, ..Self::new(stamp, Bytes::new(), expires_at, now) }
     }
 
     /// Whether the value is a string that [`Self::overwrite`] can replace with these bytes.
@@ -82,15 +73,8 @@ impl LastChange {
     }
 
     /// Replaces a small string with another. It keeps its allocation if their lengths are equal.
-    pub(super) fn overwrite(
-        &mut self,
-        stamp: Stamp,
-        value: &StoredValue,
-        in_transaction: bool,
-        now: Millis,
-    ) {
-        let new =
-            Self::new(stamp, Bytes::new(), value.ttl_ms.map(|ms| now + ms), in_transaction, now);
+    pub(super) fn overwrite(&mut self, stamp: Stamp, value: &StoredValue, now: Millis) {
+        let new = Self::new(stamp, Bytes::new(), value.ttl_ms.map(|ms| now + ms), now);
         self.content = Content::Copied(match std::mem::replace(self, new).content {
             Content::Copied(mut bytes) if bytes.len() == value.bytes.len() => {
                 bytes.copy_from_slice(&value.bytes);

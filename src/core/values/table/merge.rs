@@ -1,14 +1,13 @@
 //! Merges two tables of one slot. Usually one table wins, and the other is discarded with all the changes that its
 //! owner never committed. That needs evidence: the winner's owner has heard from a registered replica, and the loser has no
-//! commit that the winner lacks. Otherwise tables are merged key by key: both sides of a partition have served, or the
-//! slot has resumed while its replicas were unreachable.
+//! commit that the winner lacks. Otherwise tables are merged key by key. Only an operator can cause that: with
+//! a recovery, with a restored disk, or with a disk of release 0.7, where both sides of a partition could write.
 //!
-//! A merge by key changes only keys that the other side has written, with one exception. If both sides ran
-//! transactions on a key since they split, those of one side are rolled back, so that none stays half applied.
+//! A merge by key changes only keys that the other side has written, and counts those that both have.
 //!
 //! Only an owner or a claimant merges by key. The result depends on the order of merges and changes, so a follower
 //! couldn't reproduce it: it installs the owner's table instead.
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 
 use super::{LastChange, ValueTable};
@@ -20,8 +19,7 @@ use orbweb_protocol::value::{KeySpace, ValueKey};
 
 impl ValueTable {
     /// Merges the complete table of another node, as an owner or a claimant does.
-    pub fn merge_table(&mut self, mut other: Self, now: Millis) {
-        other.has_one_history = self.has_one_history;
+    pub fn merge_table(&mut self, other: Self, now: Millis) {
         if self.supersedes(&other) {
             self.adopt_commits(&other);
             self.adopt_replies(&other, now);
@@ -35,8 +33,7 @@ impl ValueTable {
 
     /// Installs the owner's table on a follower, unless the follower's is more recent. Returns false if each has changes
     /// of its own: the owner must then merge the follower's table first.
-    pub fn install_table(&mut self, mut owners: Self, now: Millis) -> bool {
-        owners.has_one_history = self.has_one_history;
+    pub fn install_table(&mut self, owners: Self, now: Millis) -> bool {
         let has_same_keys = [0, owners.keys_fingerprint].contains(&self.keys_fingerprint);
         if self.is_replaced_by(&owners) {
             self.replace_with(owners);
@@ -117,14 +114,9 @@ impl ValueTable {
         let is_later = self.epoch > other.epoch
             && !history.has_unclean_failover_since(theirs)
             && !is_disabled(Rule::LaterHistoryWins);
-        let is_outdated = self.has_one_history && history.has_forgotten(theirs);
+        let is_outdated = history.has_forgotten(theirs) && !is_disabled(Rule::OldTableIsOutdated);
         self.epoch >= other.epoch && (is_outdated || history.covers(theirs))
             || is_later && history.covers_committed(theirs, other.committed)
-    }
-
-    /// Sets for the next merges whether a table that is too old to compare is outdated.
-    pub fn set_one_history(&mut self, has_one_history: bool) {
-        self.has_one_history = has_one_history && !is_disabled(Rule::MajorityHasOneHistory);
     }
 
     /// Adopts the commit point of a table that this one supersedes.
@@ -194,15 +186,13 @@ impl ValueTable {
     /// Merges key by key. The later change of each key wins, except between two collections of one type.
     fn merge_by_key(&mut self, mut other: Self, now: Millis) {
         let inputs = self.fingerprint().wrapping_add(other.fingerprint());
-        let mut conflicts = self.written_by_both(&other);
+        self.conflicts += self.count_written_by_both(&other);
         self.merge_collections(&mut other, now);
 
         if self.history.is_some() {
             // Tombstones don't last. Without this step, a key that one side has deleted would reappear.
-            self.forget_on_both_sides(&mut other, Self::deleted_by);
-            conflicts.extend(self.forget_on_both_sides(&mut other, Self::rolled_back_by));
+            self.forget_deleted(&mut other);
         }
-        self.conflicts += conflicts.len() as u64;
 
         // The result gets a version of its own. Otherwise a follower would apply the next changes to its unmerged table.
         let mut history = other.history.take().unwrap_or_default();
@@ -234,27 +224,19 @@ impl ValueTable {
         self.live.iter().map(|(key, last)| last.hash(key)).fold(0, u64::wrapping_add)
     }
 
-    /// Removes from each table the keys that it loses to the other one, and returns them all.
-    fn forget_on_both_sides(
-        &mut self,
-        other: &mut Self,
-        lost_to: fn(&Self, &Self) -> Vec<ValueKey>,
-    ) -> Vec<ValueKey> {
-        let mut ours = lost_to(self, other);
-        let theirs = lost_to(other, self);
-
+    /// Removes from each table the keys that the other one has deleted.
+    fn forget_deleted(&mut self, other: &mut Self) {
+        let (ours, theirs) = (self.deleted_by(other), other.deleted_by(self));
         for key in &ours {
             self.forget(key);
         }
         for key in &theirs {
             other.forget(key);
         }
-        ours.extend(theirs);
-        ours
     }
 
-    /// The keys that each table has changed without knowing the other's change.
-    fn written_by_both(&self, other: &Self) -> BTreeSet<ValueKey> {
+    /// The number of keys that each table has changed without knowing the other's change.
+    fn count_written_by_both(&self, other: &Self) -> u64 {
         let is_known_there = self.is_known_to(other);
         let is_known_here = other.is_known_to(self);
         let is_conflict = |(key, ours): &(&ValueKey, &LastChange)| {
@@ -263,7 +245,7 @@ impl ValueTable {
                 && !is_known_there(ours)
                 && theirs.is_some_and(|theirs| !is_known_here(theirs))
         };
-        self.last_changes().filter(is_conflict).map(|(key, _)| key.clone()).collect()
+        self.last_changes().filter(is_conflict).count() as u64
     }
 
     /// Returns a predicate for whether `other` has applied a change of this table.
@@ -280,7 +262,7 @@ impl ValueTable {
         self.live.iter().chain(&self.tombstones)
     }
 
-    /// The keys whose last change `other` has applied, and has since deleted or rolled back. For a collection, each
+    /// The keys whose last change `other` has applied, and has since deleted. For a collection, each
     /// member has decided that.
     fn deleted_by(&self, other: &Self) -> Vec<ValueKey> {
         let is_known = self.is_known_to(other);
@@ -291,44 +273,5 @@ impl ValueTable {
                 && !is_disabled(Rule::HistoryImpliesDeletions)
         };
         self.last_changes().filter(is_deleted).map(|(key, _)| key.clone()).collect()
-    }
-
-    /// The keys that roll back to their state in `other`: both tables ran concurrent transactions on a key with the
-    /// same hash tag, and `other` has the latest of them.
-    fn rolled_back_by(&self, other: &Self) -> Vec<ValueKey> {
-        // A table that has resumed without its replicas also lacks transactions from before the split. A rollback to its
-        // state would delete them.
-        let histories = self.history.as_ref().zip(other.history.as_ref());
-        let shared_since = histories.and_then(|(ours, theirs)| theirs.shares_past_since(ours));
-        let Some(first_term) =
-            (if is_disabled(Rule::RollbackNeedsSharedPast) { Some(0) } else { shared_since })
-        else {
-            return Vec::new();
-        };
-
-        let is_known_there = self.is_known_to(other);
-        let is_known_here = other.is_known_to(self);
-        let is_since_split =
-            |last: &LastChange| last.stamp.epoch.term >= first_term && !is_known_there(last);
-        let concurrent =
-            || self.last_changes().filter(|(_, it)| it.in_transaction && is_since_split(it));
-
-        // For each hash tag, the latest conflicting change, and whether it belongs to the other table.
-        let mut latest = BTreeMap::new();
-        for (key, ours) in concurrent() {
-            if let Some(theirs) =
-                other.last(key).filter(|it| it.in_transaction && !is_known_here(it))
-            {
-                let conflict = (ours.stamp, false).max((theirs.stamp, theirs.stamp > ours.stamp));
-                let known = latest.entry(key.tag()).or_insert(conflict);
-                *known = conflict.max(*known);
-            }
-        }
-
-        let has_lost = |key: &&ValueKey| {
-            latest.get(&key.tag()).is_some_and(|(_, is_theirs)| *is_theirs)
-                && !is_disabled(Rule::AtomicRollback)
-        };
-        concurrent().map(|(key, _)| key).filter(has_lost).cloned().collect()
     }
 }

@@ -71,7 +71,7 @@ impl ValueTable {
             value,
             deleted_ago_ms: last.expires_at().map_or(0, |expires_at| now.since(expires_at)),
             committed: last.stamp <= self.committed,
-            in_transaction: last.in_transaction,
+            in_transaction: false,
         })
     }
 }

@@ -23,9 +23,13 @@ pub(super) fn no_quorum(nodes: &[NodeReport]) -> Vec<Problem> {
             format!("{} of the {expected} nodes of `bootstrap_expect` have started", nodes.len()),
             "start the others; or to serve without them, run `orbweb recover`",
         ),
+        None if missing.is_empty() => (
+            format!("the cluster {}", quorum.waits.as_deref().unwrap_or("has no quorum")),
+            "start those nodes with their data; or if they are gone for good, run `orbweb recover`",
+        ),
         None => (
             format!("there is no quorum without {}", MissingMember::join(&missing)),
-            "start them under these names; or if they are gone for good, run `orbweb recover`",
+            "start them with their data; or if they are gone for good, run `orbweb recover`",
         ),
     };
     vec![Problem::new(description, remedy)]
@@ -61,15 +65,28 @@ pub(super) fn missing_nodes(nodes: &[NodeReport]) -> Vec<Problem> {
 /// Reports the nodes that may take a part of the cluster for all of it, after they restart empty.
 pub(super) fn bootstrap_expect(nodes: &[NodeReport]) -> Vec<Problem> {
     let is_too_low = |node: &&NodeReport| {
-        let quorum = node.quorum.as_ref().filter(|quorum| quorum.majority);
-        quorum.is_some_and(|it| {
-            it.bootstrap_expect.is_none_or(|expected| (expected as usize) < nodes.len())
-        })
+        let expected = node.quorum.as_ref().and_then(|quorum| quorum.bootstrap_expect);
+        expected.is_some_and(|expected| 2 * expected as usize <= nodes.len())
     };
     let names = join(nodes.iter().filter(is_too_low).map(|node| node.name.to_string()), ", ");
     let description = format!(
-        "`bootstrap_expect` is missing or too low on {names}: nodes that restart empty may serve without the others, and grant locks that are held"
+        "`bootstrap_expect` is too low on {names}: nodes that restart empty may serve without the others, and grant locks that are held"
     );
     let remedy = format!("set `bootstrap_expect = {}`, and reload", nodes.len());
     (!names.is_empty()).then(|| Problem::new(description, &remedy)).into_iter().collect()
+}
+
+/// Reports a cluster of two, in which one machine is needed for all values.
+pub(super) fn two_members(nodes: &[NodeReport]) -> Vec<Problem> {
+    let mut quorums = nodes.iter().flat_map(|node| &node.quorum).filter(|it| it.members == 2);
+    let holder = quorums.find_map(|it| it.casting_vote.as_ref()).filter(|_| nodes.len() == 2);
+    let problem = |holder| {
+        Problem::new(
+            format!(
+                "without a witness, values wait if the machine of {holder} fails: until it returns, or for `orbweb recover`"
+            ),
+            "add a third node, or a witness with `weight = 0`",
+        )
+    };
+    holder.map(problem).into_iter().collect()
 }

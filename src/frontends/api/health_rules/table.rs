@@ -92,6 +92,8 @@ pub(crate) const RULES: &[Rule] = &[
          reload.")),
     rule("version_mismatch", Advice, topics::VERSIONS, "Nodes run different versions", Cluster(version_mismatch,
         "New features need all nodes. Finish [the upgrade](../recipes/upgrade.md).")),
+    rule("two_members", Info, topics::QUORUM, "Values depend on one of two machines", Cluster(members::two_members,
+        "It has the casting vote. [Add a witness](../recipes/nodes.md#two-machines), or a third node.")),
     rule("joining_or_leaving", Info, topics::NODES, "A node joins or leaves", EachNode(joining_or_leaving,
         "Wait before you stop another one.")),
     rule("standalone", Info, topics::REPLICATION, "The node runs alone", EachNode(|node| fewer_replicas(node, ServingState::Standalone),

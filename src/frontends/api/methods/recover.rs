@@ -6,7 +6,7 @@ use crate::cluster_query::{ClusterQuery, QueryTarget};
 use crate::context::NodeContext;
 use crate::error::ApiError;
 use crate::params::Params;
-use crate::report::{NodeReport, ServingState};
+use crate::report::NodeReport;
 use crate::schema::*;
 use orbweb_config::ApiRight::Manage;
 
@@ -30,8 +30,7 @@ object! {
 impl RecoverResult {
     /// Whether a cluster with these nodes can't serve without a recovery.
     pub fn is_needed(nodes: &[NodeReport]) -> bool {
-        nodes.iter().any(NodeReport::is_blocked)
-            && nodes.iter().all(|node| node.serving == ServingState::No)
+        nodes.iter().any(NodeReport::is_blocked) && !nodes.iter().any(NodeReport::serves_values)
     }
 }
 

@@ -1,7 +1,10 @@
 //! Server API methods for a user's session: the state that outlives connections. Each sends its requests to the owner
 //! of the user's inbox.
+use std::collections::BTreeSet;
+
 use serde::Serialize;
 
+use super::tokens::UNREACHED_FIELD;
 use super::{ApiMethod, run};
 use crate::Api;
 use crate::concurrency::run_buffered;
@@ -73,6 +76,7 @@ pub(super) const METHODS: &[ApiMethod] = &[
         result: &[
             required("connections", Unsigned, "The number of closed connections."),
             UNIDENTIFIED_FIELD,
+            UNREACHED_FIELD,
             required("attributes", Unsigned, "The number of deleted attributes."),
             required("subscriptions", Unsigned, "The number of deleted subscriptions."),
         ],
@@ -99,6 +103,8 @@ pub(super) struct InboxResult {
 pub(super) struct EndResult {
     #[serde(flatten)]
     closed: Closed,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    unreached: BTreeSet<String>,
     attributes: usize,
     subscriptions: usize,
 }
@@ -138,14 +144,19 @@ impl Api {
             reason: code.close_reason("the session has ended").into(),
         };
         let closed = owners.close_connections(&user, ConnectionSelector::default(), close).await?;
+        let mut unreached = BTreeSet::new();
         if invalidates_tokens {
-            self.revoke(&user, TokenRevocation::IssuedBefore(self.unix_seconds() + 1), None)
-                .await?;
+            let all_tokens = TokenRevocation::IssuedBefore(self.unix_seconds() + 1);
+            unreached = self.revoke(&user, all_tokens, None).await?.unreached;
         }
         let (attributes, channels) =
             tokio::try_join!(owners.attributes(&user, None), owners.subscriptions(&user))?;
-        let result =
-            EndResult { closed, attributes: attributes.len(), subscriptions: channels.len() };
+        let result = EndResult {
+            closed,
+            unreached,
+            attributes: attributes.len(),
+            subscriptions: channels.len(),
+        };
         let deletions = attributes.into_iter().map(|it| UserChange::Delete { key: it.key });
         let changes: Vec<_> =
             deletions.chain(channels.into_iter().map(UserChange::Unsubscribe)).collect();

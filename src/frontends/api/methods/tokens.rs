@@ -1,11 +1,16 @@
 //! Server API methods that revoke user tokens. The owner of the user's inbox stores the revocations.
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+
 use super::connections::{CONNECTION_FILTER, parse_descriptions, parse_selection};
 use super::{ApiMethod, run};
 use crate::Api;
 use crate::error::ApiError;
 use crate::owners::OwnerClient;
 use crate::params::Params;
-use crate::results::{CHANGE_RESULT, ChangeResult};
+use crate::report::NodeReport;
+use crate::results::{COPIES_FIELD, ChangeResult};
 use crate::schema::*;
 use orbweb_config::ApiRight::Manage;
 use orbweb_protocol::peer::{ConnectionAction, ConnectionSelector};
@@ -29,7 +34,7 @@ pub(super) const METHODS: &[ApiMethod] = &[
             &[optional("uid", Text, "The `jti` of the token.")],
             EXPIRE_AT,
         ],
-        result: CHANGE_RESULT,
+        result: REVOKE_RESULT,
         run: run!(revoke_token),
     },
     ApiMethod {
@@ -45,15 +50,31 @@ pub(super) const METHODS: &[ApiMethod] = &[
             )],
             EXPIRE_AT,
         ],
-        result: CHANGE_RESULT,
+        result: REVOKE_RESULT,
         run: run!(invalidate_user_tokens),
     },
 ];
+const REVOKE_RESULT: &[FieldSpec] = &[COPIES_FIELD, UNREACHED_FIELD];
+pub(super) const UNREACHED_FIELD: FieldSpec = optional(
+    "unreached",
+    List(&Text, UNBOUNDED),
+    "Missing nodes. If they are only cut off, they accept the tokens until they are back.",
+);
+
+/// The result of a revocation.
+#[derive(Serialize)]
+pub(super) struct RevokeResult {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    copies: Option<u8>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) unreached: BTreeSet<String>,
+}
+
 const EXPIRE_AT: &[FieldSpec] =
     &[optional("expire_at", Unsigned, "When the last of the tokens expires, in Unix seconds.")];
 
 impl Api {
-    async fn revoke_token(&self, mut fields: Params<'_>) -> Result<ChangeResult, ApiError> {
+    async fn revoke_token(&self, mut fields: Params<'_>) -> Result<RevokeResult, ApiError> {
         let (selection, id) = (parse_selection(&mut fields)?, fields.optional::<String>("uid")?);
         if id.is_some() == (selection != ConnectionSelector::default()) {
             let text = "one of `uid`, `client` and `session` must name the token";
@@ -83,7 +104,7 @@ impl Api {
     async fn invalidate_user_tokens(
         &self,
         mut fields: Params<'_>,
-    ) -> Result<ChangeResult, ApiError> {
+    ) -> Result<RevokeResult, ApiError> {
         fields.reject_unsupported(&["channel"])?;
         let user: String = fields.required("user")?;
         let issued_before: Option<u64> = fields.optional("issued_before")?;
@@ -105,13 +126,22 @@ impl Api {
         user: &str,
         revoked: TokenRevocation,
         expire_at: Option<u64>,
-    ) -> Result<ChangeResult, ApiError> {
+    ) -> Result<RevokeResult, ApiError> {
         let ttl_ms = revocation_ttl_ms(expire_at, self.unix_seconds())?;
         let (inbox, options) = self.owners.inbox(user)?;
-        let result =
+        let ChangeResult { copies } =
             self.owners.apply_change(inbox.clone(), options, revoked.into_change(ttl_ms)).await?;
         self.owners.wait_until_applied(user, inbox).await?;
-        Ok(result)
+        Ok(RevokeResult { copies, unreached: self.unreached_nodes() })
+    }
+
+    /// The missing nodes, if they may be serving on another side of a network partition.
+    fn unreached_nodes(&self) -> BTreeSet<String> {
+        let NodeReport { missing, quorum, .. } = self.context.report();
+        let Some(quorum) = quorum.filter(|it| !it.majority) else { return BTreeSet::new() };
+
+        let members = quorum.missing.iter().map(ToString::to_string);
+        missing.iter().map(ToString::to_string).chain(members).collect()
     }
 
     /// The node's wall clock.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use orbweb_protocol::channel::Channel;
+use orbweb_protocol::user::UserState;
 
 use crate::token::Grant;
 
@@ -65,12 +66,12 @@ impl Assignments {
         removed
     }
 
-    /// Applies a record that lists `channels`. Returns the channels that neither the token nor the record lists any
-    /// longer. [`Self::add_from_record`] adds the new ones.
-    pub(super) fn sync_with_record(&mut self, channels: &[Channel]) -> Vec<Channel> {
+    /// Applies a record. Returns the channels that neither the token nor the record lists any longer.
+    /// [`Self::add_from_record`] adds the new ones.
+    pub(super) fn sync_with_record(&mut self, user: &UserState) -> Vec<Channel> {
         let Some(assigned) = &mut self.0 else { return Vec::new() };
-        assigned.suppressed_in_record.retain(|channel| channels.contains(channel));
-        let removed = assigned.by_record.extract_if(.., |channel| !channels.contains(channel));
+        assigned.suppressed_in_record.retain(|channel| !user.lacks_subscription(channel));
+        let removed = assigned.by_record.extract_if(.., |channel| user.lacks_subscription(channel));
         removed.filter(|channel| !assigned.by_token.contains_key(channel)).collect()
     }
 
@@ -136,6 +137,9 @@ impl Assignments {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use orbweb_protocol::user::UserChange;
+
+    const EMPTY: UserState = UserState::Subscriptions(Vec::new());
 
     fn channel(name: &str) -> Channel {
         Channel::parse(name).expect("a name")
@@ -155,7 +159,7 @@ mod tests {
     fn a_client_without_assigned_channels_allocates_nothing() {
         let mut it = Assignments::default();
         assert_eq!(sync_token(&mut it, &[]), ["", ""]);
-        assert!(it.sync_with_record(&[]).is_empty() && it.0.is_none());
+        assert!(it.sync_with_record(&EMPTY).is_empty() && it.0.is_none());
     }
 
     #[test]
@@ -167,8 +171,18 @@ mod tests {
         assert_eq!(sync_token(&mut it, &["d"]), ["d", "a"], "the record still lists b");
         assert_eq!(it.grant(&channel("b")), Some(None));
         assert_eq!(sync_token(&mut it, &["b", "d"]), ["b d", ""]);
-        assert_eq!(it.sync_with_record(&[]), [channel("c")], "the token lists b again");
+        assert_eq!(it.sync_with_record(&EMPTY), [channel("c")], "the token lists b again");
         assert_eq!(it.grant(&channel("c")), None);
+    }
+
+    #[test]
+    fn a_partial_record_removes_only_the_channels_that_it_has_deleted() {
+        let mut it = Assignments::default();
+        assert!(it.add_from_record(&channel("a")) && it.add_from_record(&channel("b")));
+
+        let partial = EMPTY.into_partial(vec![UserChange::Unsubscribe(channel("b"))]);
+        assert_eq!(it.sync_with_record(&partial), [channel("b")]);
+        assert_eq!(it.sync_with_record(&EMPTY), [channel("a")]);
     }
 
     #[test]
@@ -184,7 +198,7 @@ mod tests {
         assert!(it.add_from_record(&a), "the record is a separate source");
         it.suppress(&a);
         assert!(!it.add_from_record(&a));
-        assert!(it.sync_with_record(&[]).is_empty());
+        assert!(it.sync_with_record(&EMPTY).is_empty());
         assert!(it.add_from_record(&a), "one record didn't list it");
     }
 

@@ -63,6 +63,10 @@ impl Session {
         effects: &mut Effects,
     ) {
         let Some(attributes) = user.attributes().filter(|_| self.dialect.is_none()) else { return };
+        if self.pushed_attributes.is_some() && user.has_unknown_attributes() {
+            return;
+        }
+
         let json = readable_json(attributes, ctx);
         let is_empty = !attributes.iter().any(|it| ctx.rules.readable_attributes.contains(&it.key));
         let fingerprint =

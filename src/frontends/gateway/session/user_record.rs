@@ -71,7 +71,7 @@ impl Session {
             Phase::Connecting(connecting) => connecting.awaits_record.take().unwrap_or_default(),
             _ => Default::default(),
         };
-        let removed = self.assignments.sync_with_record(channels);
+        let removed = self.assignments.sync_with_record(user);
         self.remove_server_side(removed, ctx, effects);
 
         for channel in channels {

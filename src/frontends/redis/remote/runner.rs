@@ -1,6 +1,5 @@
 //! Runs the work that other nodes, or this one, have sent to the slots that this node owns. Every node has a runner,
 //! with or without a Redis port.
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -118,18 +117,17 @@ impl RemoteRunner {
         };
         let run_command =
             |parts, values: &mut _| run_parts(parts, &layout.current, values, run_script);
-        let mut lone_keys = BTreeSet::new();
         let reply = match work {
             Work::Parts(parts) => RemoteReply::Parts(run_command(parts, &mut values)?),
             Work::Script(call) => RemoteReply::Script(run_script(call, &mut values)?),
             Work::Batch(calls) => {
                 let commands =
                     Vec::from_iter(calls.into_iter().map(|call| vec![PlanPart::Script(call)]));
-                let replies = run_batch(&commands, &mut values, &mut lone_keys, run_command);
+                let replies = run_batch(&commands, &mut values, run_command);
                 RemoteReply::Batch(replies.into_iter().map(RemoteReply::into_script).collect())
             }
             Work::Commands(commands) => {
-                RemoteReply::Batch(run_batch(&commands, &mut values, &mut lone_keys, run_command))
+                RemoteReply::Batch(run_batch(&commands, &mut values, run_command))
             }
             Work::Uploaded(_) => return Err(RemoteReply::Declined),
         };
@@ -145,7 +143,7 @@ impl RemoteRunner {
                 encode(&RemoteReply::Stored(steps.iter().map(|step| step.key.clone()).collect()));
             transaction.steps.extend(steps);
         }
-        Ok(Finished { result: ScriptResult { transaction, reply, lone_keys }, used })
+        Ok(Finished { result: ScriptResult { transaction, reply }, used })
     }
 
     /// `None` if a later version has sent the request, or if its parts have expired.
@@ -157,15 +155,12 @@ impl RemoteRunner {
     }
 }
 
-/// Runs commands on one empty overlay, until one is aborted or the batch is large enough. Adds the keys that no command
-/// has written together with others to `lone_keys`.
+/// Runs commands on one empty overlay, until one is aborted or the batch is large enough.
 fn run_batch(
     mut commands: &[Vec<PlanPart>],
     values: &mut ValueOverlay,
-    lone_keys: &mut BTreeSet<ValueKey>,
     run_command: impl Fn(Vec<PlanPart>, &mut ValueOverlay) -> Result<Vec<PartResult>, RemoteReply>,
 ) -> Vec<RemoteReply> {
-    let mut linked = BTreeSet::new();
     let empty = values.clone();
     let started_at = Instant::now();
     let mut replies = Vec::new();
@@ -178,11 +173,8 @@ fn run_batch(
             break;
         }
 
-        values.written_by_command = Some(BTreeSet::new());
         match run_command(parts.clone(), values) {
             Ok(results) => {
-                let written = values.written_by_command.take_if(|written| written.len() > 1);
-                linked.extend(written.into_iter().flatten());
                 reply_bytes += results.iter().map(PartResult::size_bytes).sum::<usize>();
                 replies.push(RemoteReply::Parts(results));
             }
@@ -202,7 +194,6 @@ fn run_batch(
         }
     }
 
-    lone_keys.extend(values.written().filter(|key| !linked.contains(*key)).cloned());
     replies.extend(failure);
     replies
 }

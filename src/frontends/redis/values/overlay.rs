@@ -51,8 +51,6 @@ pub struct ValueOverlay {
     slot: Option<OwnedSlot>,
     /// A key of each database whose stored keys are all deleted in one step.
     flushed: Vec<ValueKey>,
-    /// The keys that the running command of a batch has written; `None` outside a batch.
-    pub(crate) written_by_command: Option<BTreeSet<ValueKey>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -284,9 +282,6 @@ impl ValueOverlay {
                 _ => step.edit.size_bytes() + STEP_OVERHEAD_BYTES,
             };
             key.record(step.edit.clone());
-            if let Some(written) = &mut self.written_by_command {
-                written.insert(step.key.clone());
-            }
         }
         if step.writes() || outcome.rest().is_none() {
             return outcome;
@@ -327,9 +322,6 @@ impl ValueOverlay {
         self.size_bytes = self.size_bytes + value.bytes.len() - entry.len();
         entry.patches = PatchLog::default();
         (entry.state.value, entry.edits) = (Some(value), edits);
-        if let Some(written) = &mut self.written_by_command {
-            written.insert(to.clone());
-        }
     }
 
     /// Replaces the value of a key with a collection of these members. Returns their number as a reply.

@@ -100,15 +100,6 @@ spec:
 {{- end }}
 {{- end }}
 
-{{- /* It doesn't follow `replicas`, because scaling would then restart all pods. */}}
-{{- define "orbweb.bootstrapExpect" -}}
-{{- $isMajority := regexMatch "(?m)^\\s*partition\\s*=\\s*[\"']majority" .Values.config }}
-{{- if and $isMajority (gt (int .Values.replicas) 0) (lt (int .Values.replicas) (int .Values.bootstrapExpect)) }}
-{{- fail (printf "with partition = \"majority\", bootstrapExpect (%d) must not exceed replicas (%d)" (int .Values.bootstrapExpect) (int .Values.replicas)) }}
-{{- end }}
-{{- int .Values.bootstrapExpect }}
-{{- end }}
-
 {{- /* Not empty if the values mount a volume of their own as the data directory. */}}
 {{- define "orbweb.hasOwnVolume" -}}
 {{- range .Values.volumeMounts }}{{ if eq (clean .mountPath) "/var/lib/orbweb" }}true{{ end }}{{ end }}
@@ -122,7 +113,7 @@ spec:
 
 {{- /* Changes with all values on which pods depend. */}}
 {{- define "orbweb.checksum" -}}
-{{- omit .Values "replicas" "service" "ingress" "serviceMonitor" "backup" "global" | list .Chart.Version | toJson | sha256sum }}
+{{- omit .Values "replicas" "bootstrapExpect" "service" "ingress" "serviceMonitor" "backup" "global" | list .Chart.Version | toJson | sha256sum }}
 {{- end }}
 
 {{- /* Kubernetes stops surplus pods and one that is to change at the same moment. If only one is to stay, these are

@@ -98,12 +98,11 @@ spec:
               value: "{{ .Values.listenIp }}:8000"
             - name: ORBWEB_MESH_LISTEN
               value: "{{ .Values.listenIp }}:7400"
-            # The service's name stands for all pods that there are. The first one finds only itself, and begins
-            # the cluster. With `partition = "majority"`, it waits for ORBWEB_BOOTSTRAP_EXPECT pods.
+            # The service's name stands for all pods that there are. So it doesn't say how many there will be.
             - name: ORBWEB_JOIN
               value: {{ .fullname }}-peers
             - name: ORBWEB_BOOTSTRAP_EXPECT
-              value: "{{ include "orbweb.bootstrapExpect" . }}"
+              valueFrom: { configMapKeyRef: { name: {{ .fullname }}, key: bootstrap-expect } }
             - name: ORBWEB_CONFIG
               value: /etc/orbweb/orbweb.toml
             {{- if .Values.adminPort }}

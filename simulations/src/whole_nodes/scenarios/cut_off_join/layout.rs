@@ -1,13 +1,10 @@
-//! Two nodes with disks are cut off while they join, for longer than `values.replica_wait`. They accept writes, although
+//! Two nodes with disks are cut off while they join, and an operator recovers them. They accept writes, although
 //! no slot on their side stores the layout. Then both lose power.
 //!
 //! I25: they find those keys again, and the merge hides no key of either side.
-use anyhow::ensure;
 use tokio::time::sleep;
 
-use super::{
-    Counters, DISCOVERY_TIMEOUT, REPLICA_WAIT, WATCH_DURATION, start, start_until_discovery,
-};
+use super::{Counters, DISCOVERY_TIMEOUT, WATCH_DURATION, start, start_until_discovery};
 use crate::harness::conditions::Direction;
 use crate::whole_nodes::Cluster;
 
@@ -18,9 +15,8 @@ pub(crate) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
 
     start_until_discovery(cluster, &newcomers).await?;
     cluster.partition(&newcomers, Direction::Both);
-    sleep(REPLICA_WAIT + WATCH_DURATION).await;
-    let abandoned = cluster.node_context(newcomers[0])?.report().missing_values;
-    ensure!(abandoned.is_some_and(|it| it.abandoned > 0), "I30: no slot has given up its replicas");
+    sleep(WATCH_DURATION).await;
+    cluster.recover(newcomers[0]).await?;
     let new = Counters::write(cluster, newcomers[0], "visits", 2).await?;
 
     for node in newcomers {

@@ -35,11 +35,7 @@ impl Mesh {
 
     /// The event that ends the running script, and the node that gets it.
     fn script_result(&mut self, step: ValueStep) -> (Incarnation, Event) {
-        let result = ScriptResult {
-            lone_keys: Default::default(),
-            transaction: step.into(),
-            reply: "done".into(),
-        };
+        let result = ScriptResult { transaction: step.into(), reply: "done".into() };
         let (node, job) = self.scripts.remove(0);
         let machine = self.machines.get_mut(&node).expect("the owner runs");
         match machine.start_large_write(&job, &result, Millis(self.now)) {
@@ -309,11 +305,7 @@ fn a_key_expires_after_the_script_that_has_read_it_and_no_later() {
 
     let state = mesh.machines[&owner].value_for_script(&key(), Millis(mesh.now));
     assert!(state.value.is_some());
-    let mut result = ScriptResult {
-        lone_keys: Default::default(),
-        transaction: push(["script"]).into(),
-        reply: "done".into(),
-    };
+    let mut result = ScriptResult { transaction: push(["script"]).into(), reply: "done".into() };
     result.transaction.guards.push(ValueGuard { key: key(), version: state.version });
     let (_, job) = mesh.scripts.remove(0);
     mesh.inject(owner, Event::ScriptFinished((job, result).into()));

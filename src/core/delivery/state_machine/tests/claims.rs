@@ -83,3 +83,40 @@ fn a_pending_claim_contacts_a_former_owner_that_returns() {
     );
     assert_eq!(promised_to(&mesh, former_owner), successor);
 }
+
+#[test]
+fn a_new_owner_reads_no_history_if_others_still_see_the_members_that_it_has_lost() {
+    for others_see_them in [false, true] {
+        let mut mesh = Mesh::new();
+        let all @ [first, second, successor, other] = [1, 2, 3, 4].map(Incarnation);
+        mesh.machines.insert(other, StateMachine::new(other, SETTINGS, 4));
+        mesh.set_view(&all);
+        mesh.run(1_000);
+        mesh.machines.retain(|node, _| ![first, second].contains(node));
+        mesh.drop_if = |frame| matches!(frame, PeerFrame::Promise(_));
+        mesh.set_view_on(
+            if others_see_them { &all[2..3] } else { &all[2..] },
+            &[successor, other],
+            &[],
+        );
+        let ownership = mesh.machines[&successor].ownership();
+        let is_claimed =
+            |slot| ownership.promised(slot).owner == successor && !ownership.owns(slot);
+        let mut channels = (0..256).flat_map(|n| Channel::parse(&format!("room{n}")));
+        let channel = channels.find(|it| is_claimed(it.slot(SLOTS))).expect("a claim");
+
+        // By then they have been gone for so long that their departure alone no longer counts.
+        mesh.run(5_500);
+        mesh.drop_if = |_| false;
+        mesh.run(2_000);
+        assert!(mesh.machines[&successor].ownership().owns(channel.slot(SLOTS)));
+
+        let history = HistoryQuery { limit: 1, since: None, reverse: false, bytes: u32::MAX };
+        let reply = mesh.request_on(successor, channel, RequestKind::Read(Query::History(history)));
+        assert_eq!(
+            matches!(reply, Reply::Failed(ErrorCode::Internal)),
+            others_see_them,
+            "{reply:?}"
+        );
+    }
+}

@@ -119,11 +119,7 @@ fn writes_wait_for_a_script_which_runs_once() {
         mesh.start_request(follower, alice(), operation(ValueRequest::Run(push(["after"]).into())));
     mesh.run(2_000);
     assert_eq!((mesh.scripts.len(), mesh.replies.get(&write)), (1, None));
-    let result = ScriptResult {
-        lone_keys: Default::default(),
-        transaction: push(["script"]).into(),
-        reply: "done".into(),
-    };
+    let result = ScriptResult { transaction: push(["script"]).into(), reply: "done".into() };
     let (node, job) = mesh.scripts.remove(0);
     mesh.inject(node, Event::ScriptFinished((job, result).into()));
     mesh.run(500);

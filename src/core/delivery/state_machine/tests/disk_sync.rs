@@ -358,9 +358,9 @@ fn requests_that_would_wait_for_a_failed_disk_are_refused_at_once() {
     machine.disk().record_write_failure(batch, vec![key().slot(SLOTS)]);
 
     for request in [read(), lock("b"), set_neighbour()] {
-        assert_eq!(mesh.request(third, request), Reply::Failed(ErrorCode::NoDisk));
+        assert_eq!(mesh.request(owner, request), Reply::Failed(ErrorCode::NoDisk));
     }
-    assert!(matches!(mesh.request(third, edit_neighbour(ValueEdit::ReadOnly)), Reply::Values(_)));
+    assert!(matches!(mesh.request(owner, edit_neighbour(ValueEdit::ReadOnly)), Reply::Values(_)));
 
     mesh.sync_all();
     assert_eq!(mesh.replies.remove(&stuck).map(is_granted), Some(Ok(true)));

@@ -1,21 +1,12 @@
 //! Slots whose replicas are all missing: how long their values wait, and what ends the wait.
 use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
 use super::replicas::{
-    five_nodes_with_lock, five_nodes_without_values, heal, reply_within, restart, run_without,
+    five_nodes_with_lock, five_nodes_without_values, heal, restart, run_without,
 };
 use super::*;
 use orbweb_protocol::peer::Operation;
 use orbweb_protocol::status::MissingValues;
-use orbweb_protocol::value::{
-    CacheRule, Ttl, ValueEdit, ValueKey, ValueQuery, ValueRequest, ValueSettings, ValueStep,
-};
-
-/// Partitions some nodes away for longer than `values.replica_wait`.
-fn resume_without(mesh: &mut Mesh, partitioned: &[Incarnation]) {
-    run_without(mesh, partitioned, 6_000);
-    mesh.now += ValueSettings::default().replica_wait_ms;
-    mesh.run(1_000);
-}
+use orbweb_protocol::value::ValueSettings;
 
 fn missing_values(mesh: &Mesh) -> MissingValues {
     let mut owners = mesh.machines.iter().filter(|(node, _)| !mesh.partitioned.contains(node));
@@ -27,6 +18,8 @@ fn missing_values(mesh: &Mesh) -> MissingValues {
 fn a_slot_is_refused_for_as_long_as_all_its_replicas_are_missing() {
     let (mut mesh, [owner, follower, third, ..]) = five_nodes_with_lock();
     run_without(&mut mesh, &[owner, follower], 20_000);
+    mesh.now += 2 * ValueSettings::default().replica_wait_ms;
+    mesh.run(1_000);
     assert_eq!(is_granted(mesh.request(third, lock("b"))), Err(ErrorCode::NoReplica));
     let MissingValues { waiting, nodes, .. } = missing_values(&mesh);
     let names = view(&[owner, follower])
@@ -44,10 +37,9 @@ fn a_slot_is_refused_for_as_long_as_all_its_replicas_are_missing() {
 }
 
 #[test]
-fn without_an_agreed_membership_a_late_response_to_a_claim_ends_the_wait_for_values() {
+fn a_late_response_to_a_claim_ends_the_wait_for_values() {
     let (mut mesh, [owner, follower, third, fourth, slow]) = five_nodes_with_lock();
-    mesh.stable_membership = None;
-    mesh.partitioned = [owner, slow].into();
+    mesh.partitioned = [owner, fourth, slow].into();
     mesh.set_view(&[follower, third, fourth, slow]);
     mesh.run(1_500);
     assert!(mesh.machines[&follower].ownership().owns(key().slot(SLOTS)));
@@ -98,92 +90,10 @@ fn a_majority_that_has_restarted_waits_for_its_absent_seeds() {
     assert_eq!(lock_holder(mesh.request(rest[0], read())), Some("a".into()));
 }
 
-/// With `partition = "serve"`. The restarted nodes reach only one owner, which sends only its own slots' replica sets.
-#[test]
-fn restarted_nodes_that_got_only_some_replica_sets_take_no_other_slot_for_new() {
-    let (mut mesh, [owner, follower, third, rest @ ..]) = five_nodes_without_values();
-    mesh.stable_membership = None;
-    heal(&mut mesh);
-    assert_eq!(is_granted(mesh.request(owner, lock("a"))), Ok(true));
-    mesh.run(1_000);
-
-    let rest = rest.map(|node| restart(&mut mesh, node));
-    mesh.partitioned = vec![owner, follower];
-    mesh.set_view(&mesh.machines.keys().copied().collect::<Vec<_>>());
-    mesh.run(1_000);
-
-    run_without(&mut mesh, &[owner, follower, third], 20_000);
-    assert_eq!(is_granted(mesh.request(rest[0], lock("b"))), Err(ErrorCode::NoReplica));
-    heal(&mut mesh);
-    assert_eq!(lock_holder(mesh.request(rest[0], read())), Some("a".into()));
-}
-
-/// Gives joining nodes a state with this view, and the members that they have found so far.
-fn set_joining(
-    mesh: &mut Mesh,
-    learners: &[Incarnation],
-    members: &[Incarnation],
-    found: &[Incarnation],
-) {
-    mesh.earlier_members.extend(learners.iter().map(|node| (*node, found.to_vec())));
-    mesh.set_view_on(learners, members, learners);
-}
-
-/// With `partition = "serve"`: two nodes restart. They see the others as members, but get no frame from them.
-/// Returns the members, and the joining nodes.
-fn cut_off_while_joining() -> (Mesh, [Incarnation; 3], [Incarnation; 2]) {
-    let (mut mesh, [owner, follower, third, rest @ ..]) = five_nodes_without_values();
-    mesh.stable_membership = None;
-    heal(&mut mesh);
-    assert_eq!(is_granted(mesh.request(owner, lock("a"))), Ok(true));
-    mesh.run(1_000);
-
-    let (members, learners) = ([owner, follower, third], rest.map(|node| restart(&mut mesh, node)));
-    mesh.partitioned = members.into();
-    mesh.set_view(&members);
-    set_joining(&mut mesh, &learners, &members, &members);
-    (mesh, members, learners)
-}
-
-#[test]
-fn nodes_that_are_cut_off_while_they_join_take_no_slot_for_new() {
-    let (mut mesh, members, learners @ [first, second]) = cut_off_while_joining();
-
-    // The first one bootstraps before the second one has lost the members.
-    mesh.set_view_on(&[first], &[], &learners);
-    mesh.run(1_000);
-    assert!(mesh.caught_up.contains(&first));
-    mesh.set_view_on(&[second], &[members[0], first], &[second]);
-    mesh.set_view_on(&learners, &[first], &[second]);
-    mesh.run(1_000);
-
-    run_without(&mut mesh, &members, 20_000);
-    let waiting = learners.map(|node| {
-        assert_eq!(is_granted(mesh.request(node, lock("b"))), Err(ErrorCode::NoReplica));
-        mesh.machines[&node].status().missing_values
-    });
-    let owner = waiting.iter().find(|it| it.waiting > 0).expect("a node that reports its wait");
-    assert_eq!(owner.nodes.len(), members.len());
-
-    heal(&mut mesh);
-    assert_eq!(lock_holder(mesh.request(first, read())), Some("a".into()));
-    for node in learners {
-        assert_eq!(mesh.machines[&node].status().missing_values, MissingValues::default());
-    }
-}
-
-#[test]
-fn the_wait_for_the_earlier_members_is_reported_before_any_request() {
-    let (mut mesh, members, learners) = cut_off_while_joining();
-    run_without(&mut mesh, &members, 2_000);
-
-    let reports = learners.map(|node| mesh.machines[&node].status().missing_values);
-    assert_eq!(reports.iter().map(|it| it.waiting).sum::<u32>(), u32::from(SLOTS));
-}
-
 #[test]
 fn joining_nodes_start_no_cluster_while_they_discover_one() {
-    let (mut mesh, _, learners) = cut_off_while_joining();
+    let (mut mesh, [.., fourth, fifth]) = five_nodes_without_values();
+    let learners = [fourth, fifth].map(|node| restart(&mut mesh, node));
     let without_members = mesh.cluster_state(&[], &learners);
     let discovering = ClusterState { is_discovering: true, ..without_members.clone() };
     mesh.set_cluster_state(&learners, &discovering);
@@ -195,35 +105,8 @@ fn joining_nodes_start_no_cluster_while_they_discover_one() {
     assert_eq!(mesh.caught_up, learners.into());
 }
 
-#[test]
-fn a_member_that_has_restarted_empty_ends_no_wait_for_the_others() {
-    let (mut mesh, [first, second, third], learners) = cut_off_while_joining();
-    let third = restart(&mut mesh, third);
-    mesh.earlier_members.insert(third, mesh.earlier_members[&learners[0]].clone());
-
-    run_without(&mut mesh, &[first, second], 20_000);
-    assert_eq!(is_granted(mesh.request(third, lock("b"))), Err(ErrorCode::NoReplica));
-    heal(&mut mesh);
-    assert_eq!(lock_holder(mesh.request(third, read())), Some("a".into()));
-}
-
-#[test]
-fn the_wait_for_members_that_vanished_during_a_join_ends_and_is_reported() {
-    let (mut mesh, members, learners @ [first, second]) = cut_off_while_joining();
-
-    // They lose the members one by one, and so make several claims.
-    mesh.set_view_on(&learners, &[members[0], first, second], &[]);
-    mesh.run(2_000);
-    resume_without(&mut mesh, &members);
-    assert_eq!(is_granted(mesh.request(first, lock("b"))), Ok(true));
-
-    let reports = learners.map(|node| mesh.machines[&node].status().missing_values);
-    assert_eq!(reports.iter().map(|it| it.abandoned).sum::<u32>(), u32::from(SLOTS));
-    assert!(reports.iter().all(|it| it.waiting == 0 && it.nodes.len() == 3), "{reports:?}");
-}
-
-/// With `partition = "serve"`: a cluster of one node, and two nodes that have begun to join it.
-fn one_member_and_two_learners(has_values: bool) -> (Mesh, Incarnation, [Incarnation; 2]) {
+/// A cluster of one node, and two nodes that have begun to join it.
+fn one_member_and_two_learners() -> (Mesh, [Incarnation; 2]) {
     let mut mesh = Mesh::with_copies(1);
     let [member, learners @ ..] = [1, 2, 3].map(Incarnation);
     mesh.machines = [1, 2, 3]
@@ -231,32 +114,19 @@ fn one_member_and_two_learners(has_values: bool) -> (Mesh, Incarnation, [Incarna
         .into();
     mesh.set_view(&[member]);
     mesh.run(1_000);
-    if has_values {
-        assert_eq!(is_granted(mesh.request(member, lock("a"))), Ok(true));
-    }
+    assert_eq!(is_granted(mesh.request(member, lock("a"))), Ok(true));
 
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Register { .. });
     mesh.copies = 2;
-    set_joining(&mut mesh, &learners, &[member], &[member]);
+    mesh.set_view_on(&learners, &[member], &learners);
     mesh.set_view_on(&[member], &[member], &learners);
     mesh.run(2_000);
-    (mesh, member, learners)
-}
-
-#[test]
-fn nodes_that_have_caught_up_with_a_cluster_without_values_do_not_wait_for_it() {
-    let (mut mesh, member, learners) = one_member_and_two_learners(false);
-    assert!(learners.iter().all(|it| mesh.caught_up.contains(it)));
-
-    mesh.drop_if = |_| false;
-    mesh.machines.remove(&member);
-    run_without(&mut mesh, &[member], 6_000);
-    assert_eq!(is_granted(mesh.request(learners[0], lock("a"))), Ok(true));
+    (mesh, learners)
 }
 
 #[test]
 fn a_learner_has_not_caught_up_before_it_knows_the_replica_sets() {
-    let (mut mesh, _, learners) = one_member_and_two_learners(true);
+    let (mut mesh, learners) = one_member_and_two_learners();
     assert!(mesh.caught_up.is_empty());
 
     mesh.drop_if = |_| false;
@@ -264,23 +134,7 @@ fn a_learner_has_not_caught_up_before_it_knows_the_replica_sets() {
     assert!(learners.iter().all(|it| mesh.caught_up.contains(it)));
 }
 
-/// With `partition = "serve"`.
-#[test]
-fn a_new_node_does_not_wait_for_one_member_that_dies_while_it_joins() {
-    let (mut mesh, [owner, dead, rest @ ..]) = five_nodes_without_values();
-    mesh.stable_membership = None;
-    let owner = restart(&mut mesh, owner);
-
-    // It discovers the members one by one.
-    set_joining(&mut mesh, &[owner], &[dead], &[dead]);
-    mesh.machines.remove(&dead);
-    set_joining(&mut mesh, &[owner], &rest, &[&rest[..], &[dead]].concat());
-
-    run_without(&mut mesh, &[dead], 6_000);
-    assert_eq!(is_granted(mesh.request(owner, lock("a"))), Ok(true));
-}
-
-/// With `partition = "serve"`. Owners need some time to register their first sets.
+/// Owners need some time to register their first sets.
 #[test]
 fn no_slot_waits_for_one_node_that_dies_just_after_the_first_write() {
     let mut mesh = Mesh::new();
@@ -298,50 +152,6 @@ fn no_slot_waits_for_one_node_that_dies_just_after_the_first_write() {
     for machine in mesh.machines.values() {
         assert_eq!(machine.status().missing_values, MissingValues::default());
     }
-}
-
-/// With `partition = "serve"`. The follower's epoch is the highest, although only the owner's side has acknowledged writes.
-#[test]
-fn a_slot_that_was_won_just_before_an_outage_is_not_served_without_the_other_side() {
-    let (mut mesh, [owner, follower, third, fourth, fifth]) = five_nodes_without_values();
-    mesh.stable_membership = None;
-    heal(&mut mesh);
-    assert_eq!(is_granted(mesh.request(owner, lock("a"))), Ok(true));
-
-    mesh.partitioned = vec![follower, fifth];
-    mesh.set_view(&[follower, fifth]);
-    assert!(mesh.machines[&follower].ownership().owns(key().slot(SLOTS)));
-    for node in [follower, fifth] {
-        let alone = ClusterState { serving: Serving::No, ..mesh.cluster_state(&[node], &[]) };
-        mesh.set_cluster_state(&[node], &alone);
-    }
-
-    mesh.set_view(&[owner, third, fourth]);
-    mesh.run(6_000);
-    mesh.request(owner, unlock());
-    assert_eq!(is_granted(mesh.request(owner, lock("b"))), Ok(true));
-
-    // The follower rediscovers a node of the other side before that rediscovers it.
-    mesh.partitioned = vec![owner];
-    mesh.set_view_on(&[fifth, follower], &[follower, fourth, fifth], &[]);
-    let reply = reply_within(&mut mesh, follower, read(), 3_000);
-    assert_eq!(reply, Some(Reply::Failed(ErrorCode::NoReplica)));
-    heal(&mut mesh);
-    assert_eq!(lock_holder(mesh.request(follower, read())), Some("b".into()));
-}
-
-#[test]
-fn a_leaving_node_keeps_the_slots_that_it_has_just_won_for_their_handover() {
-    let (mut mesh, [_, follower, _, _, fifth]) = five_nodes_without_values();
-    mesh.stable_membership = None;
-    heal(&mut mesh);
-
-    mesh.partitioned = vec![follower, fifth];
-    mesh.set_view(&[follower, fifth]);
-    let left = ClusterState { serving: Serving::No, ..mesh.cluster_state(&[fifth], &[]) };
-    mesh.set_cluster_state(&[follower], &left);
-
-    assert!(mesh.machines[&follower].ownership().owns(key().slot(SLOTS)));
 }
 
 #[test]
@@ -403,45 +213,6 @@ fn a_late_duplicate_of_a_refused_operation_does_not_run() {
 }
 
 #[test]
-fn by_default_a_slot_continues_without_its_replicas_after_five_minutes_and_reports_it() {
-    let (mut mesh, [owner, follower, third, ..]) = five_nodes_with_lock();
-    mesh.stable_membership = None;
-    run_without(&mut mesh, &[owner, follower], 6_000);
-    mesh.now += 290_000;
-    mesh.run(1_000);
-    assert_eq!(mesh.request(third, read()), Reply::Failed(ErrorCode::NoReplica));
-
-    mesh.run(4_000);
-    assert_eq!(lock_holder(mesh.request(third, read())), None);
-    assert!(matches!(missing_values(&mesh), MissingValues { waiting: 0, abandoned: 1.., .. }));
-    heal(&mut mesh);
-    assert_eq!(lock_holder(mesh.request(third, read())), Some("a".into()));
-    assert!(
-        mesh.machines
-            .values()
-            .all(|machine| machine.status().missing_values == MissingValues::default())
-    );
-}
-
-#[test]
-fn the_wait_for_replicas_ends_although_all_other_nodes_are_replaced_meanwhile() {
-    let (mut mesh, [owner, follower, mut rest @ ..]) = five_nodes_with_lock();
-    mesh.stable_membership = None;
-    run_without(&mut mesh, &[owner, follower], 6_000);
-
-    for node in &mut rest {
-        mesh.now += 85_000;
-        *node = restart(&mut mesh, *node);
-        run_without(&mut mesh, &[owner, follower], 6_000);
-        assert_eq!(mesh.request(*node, read()), Reply::Failed(ErrorCode::NoReplica));
-    }
-
-    mesh.now += 22_000;
-    mesh.run(1_000);
-    assert_eq!(lock_holder(mesh.request(rest[0], read())), None);
-}
-
-#[test]
 fn a_request_waits_for_replicas_that_are_back_soon() {
     let (mut mesh, [owner, follower, third, ..]) = five_nodes_with_lock();
     run_without(&mut mesh, &[owner, follower], 500);
@@ -452,74 +223,59 @@ fn a_request_waits_for_replicas_that_are_back_soon() {
 }
 
 #[test]
-fn a_cache_resumes_while_the_other_keys_of_its_slot_wait() {
-    let (mut mesh, [owner, follower, third, fourth, _]) = five_nodes_with_lock();
-    mesh.stable_membership = None;
-    let caches = vec![CacheRule { database: 0, prefix: "page:".into() }];
-    for machine in mesh.machines.values_mut() {
-        machine.set_value_settings(ValueSettings {
-            caches: caches.clone(),
-            ..ValueSettings::default()
-        });
+fn replicas_that_return_with_empty_disks_are_still_missing() {
+    for have_disks in [false, true] {
+        let (mut mesh, [owner, follower, third, ..]) = five_nodes_with_lock();
+        let restarted = [owner, follower].map(|node| restart(&mut mesh, node));
+        let all = Vec::from_iter(mesh.machines.keys().copied());
+        let with_disk = restarted.into_iter().filter(|_| have_disks).collect();
+        mesh.set_cluster_state(&all, &ClusterState { with_disk, ..mesh.cluster_state(&all, &[]) });
+        mesh.run(10_000);
+
+        let expected = if have_disks { Err(ErrorCode::NoReplica) } else { Ok(true) };
+        assert_eq!(is_granted(mesh.request(third, lock("b"))), expected);
     }
-    let pages = (0..).flat_map(|n| ValueKey::new(key().space(), format!("page:{n}").as_bytes()));
-    let pages: Vec<_> =
-        pages.filter(|page| page.slot(SLOTS) == key().slot(SLOTS)).take(2).collect();
-    let edit = |page: usize, edit| {
-        RequestKind::Operation(OperationBody::Values(
-            ValueRequest::Run(ValueStep::new(pages[page].clone(), edit).into()).into(),
-        ))
-    };
-    let set = |page| edit(page, ValueEdit::Set("html".into(), Ttl::Infinite));
-    let get = |page: usize| RequestKind::Read(Query::Values(ValueQuery::Read(pages[page].clone())));
-    assert_eq!(is_granted(mesh.request(owner, set(0))), Ok(true));
+}
 
-    run_without(&mut mesh, &[owner, follower], 6_000);
-    assert_eq!(lock_holder(mesh.request(third, get(0))), None);
-    assert_eq!(is_granted(mesh.request(third, edit(0, ValueEdit::Delete))), Ok(false));
-    assert_eq!(is_granted(mesh.request(third, set(1))), Ok(true));
-    assert_eq!(is_granted(mesh.request(third, lock("b"))), Err(ErrorCode::NoReplica));
-
-    mesh.kill(third);
-    run_without(&mut mesh, &[owner, follower], 30_000);
-    assert_eq!(lock_holder(mesh.request(fourth, get(1))), Some("html".into()));
-    assert_eq!(
-        mesh.request(fourth, read()),
-        Reply::Failed(ErrorCode::NoReplica),
-        "the next owner waits, too"
-    );
-
-    heal(&mut mesh);
-    let values = [read(), get(0), get(1)].map(|request| lock_holder(mesh.request(fourth, request)));
-    assert_eq!(values, [Some("a".into()), None, Some("html".into())]);
+/// Lets two of five nodes serve beside the other three.
+fn split_off(mesh: &mut Mesh, minority: [Incarnation; 2]) {
+    let others = Vec::from_iter(mesh.machines.keys().copied().filter(|it| !minority.contains(it)));
+    mesh.partitioned = minority.into();
+    mesh.set_view(&minority);
+    mesh.set_view(&others);
 }
 
 #[test]
-fn a_key_that_is_deleted_while_all_replicas_are_missing_stays_deleted() {
-    let (mut mesh, [owner, follower, third, fourth, _]) = five_nodes_with_lock();
-    mesh.stable_membership = None;
-    resume_without(&mut mesh, &[owner, follower]);
-    assert_eq!(is_granted(mesh.request(third, unlock())), Ok(false));
-    mesh.kill(third);
-    run_without(&mut mesh, &[owner, follower], 6_000);
-    assert!(missing_values(&mesh).abandoned > 0, "the next owner knows of the missing replicas");
-    mesh.now += 3_600_000;
-    mesh.run(4_000);
+fn a_side_without_a_quorum_serves_publications_and_no_values() {
+    let (mut mesh, [owner, follower, third, _, fifth]) = five_nodes_with_lock();
+    split_off(&mut mesh, [follower, fifth]);
+    mesh.run(6_000);
+    mesh.publish(fifth, "in the minority");
+    for request in [read(), unlock()] {
+        assert_eq!(mesh.request(fifth, request), Reply::Failed(ErrorCode::NoReplica));
+    }
+    mesh.request(owner, unlock());
+    assert_eq!(is_granted(mesh.request(third, lock("b"))), Ok(true));
+
+    // The minority's owner has the highest epoch, and finds a node of the other side before that finds it.
+    mesh.partitioned = vec![owner];
+    mesh.set_view_on(&[fifth, follower], &[follower, third, fifth], &[]);
+    mesh.run(1_000);
     heal(&mut mesh);
-    assert_eq!(lock_holder(mesh.request(fourth, read())), None);
+    assert_eq!(lock_holder(mesh.request(follower, read())), Some("b".into()));
 }
 
 #[test]
-fn by_default_nodes_that_have_all_restarted_report_their_slots_and_remember_deletions() {
-    let (mut mesh, [owner, follower, rest @ ..]) = five_nodes_with_lock();
-    let rest = rest.map(|node| restart(&mut mesh, node));
-    (mesh.stable_membership, mesh.seeds) = (None, vec![owner, follower]);
-    resume_without(&mut mesh, &[owner, follower]);
-    assert_eq!(is_granted(mesh.request(rest[0], unlock())), Ok(false));
-    assert_eq!(missing_values(&mesh).nodes.len(), 2);
-    heal(&mut mesh);
-    // The owner has just seen the earlier incarnations fail.
+fn a_write_that_is_in_flight_when_the_quorum_is_lost_blocks_no_publication() {
+    let (mut mesh, [owner, _, third, _, fifth]) = five_nodes_with_lock();
+    mesh.partitioned = vec![owner, fifth];
+    let write = mesh.start_request(owner, alice(), unlock());
+    split_off(&mut mesh, [owner, fifth]);
     mesh.run(2_000);
-    assert_eq!(lock_holder(mesh.request(owner, read())), None);
-    assert_eq!(missing_values(&mesh), MissingValues::default());
+
+    mesh.publish(fifth, "in the minority");
+    mesh.run(3_000);
+    assert_eq!(mesh.replies.remove(&write), Some(Reply::Failed(ErrorCode::Internal)));
+    heal(&mut mesh);
+    assert_eq!(lock_holder(mesh.request(third, read())), Some("a".into()));
 }

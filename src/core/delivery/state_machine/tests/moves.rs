@@ -160,7 +160,10 @@ fn the_last_registered_replicas_stay_until_there_is_a_new_set() {
     let staying = view(&[successor, other]);
     let placement = Arc::new(Placement::compute(&staying, SLOTS));
     let cluster = Arc::new(ClusterState {
-        memberships: Some([[successor, other].map(|node| NameHash::of(&name(node))).into()].into()),
+        memberships: [orbweb_members::names::sorted(
+            [successor, other].iter().map(|node| NameHash::of(&name(*node))),
+        )]
+        .into(),
         view: staying,
         planned: placement.clone(),
         placement,

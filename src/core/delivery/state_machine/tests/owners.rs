@@ -578,7 +578,9 @@ fn a_leaving_node_waits_for_members_that_became_unreachable_recently() {
     mesh.run(5_000);
     assert_eq!(mesh.drained, [], "the others may return");
     mesh.machines.extend(others.into_iter().filter_map(|(node, machine)| Some((node, machine?))));
-    mesh.set_view_on(&[owner, follower, third], &[follower, third], &[]);
+    let mut state = mesh.cluster_state(&[follower, third], &[]);
+    state.live.insert(owner);
+    mesh.set_cluster_state(&[owner, follower, third], &state);
     mesh.run(2_000);
     assert_eq!(mesh.drained, [owner]);
     assert_eq!(mesh.history_len(third), Ok(1), "the others have its data");

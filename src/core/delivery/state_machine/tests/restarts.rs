@@ -3,7 +3,6 @@ use super::journal::Disks;
 use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
 use super::*;
 use orbweb_members::departures::DEPARTURE_TTL_MS;
-use orbweb_protocol::value::ValueSettings;
 use orbweb_slots::disk::SyncPolicy;
 use orbweb_slots::restore::StoredSlot;
 
@@ -14,19 +13,20 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Also returns the nodes, in the preference order of the lock's slot. "a" holds the lock.
-    fn with_lock(is_majority: bool) -> (Self, [Incarnation; 3]) {
-        Self::with_lock_and(is_majority, |_| {})
+    /// Also returns the nodes, in the preference order of the lock's slot. "a" holds the lock. Unless the
+    /// cluster `has_fixed_members`, each view is a quorum, as after `orbweb recover`.
+    fn with_lock(has_fixed_members: bool) -> (Self, [Incarnation; 3]) {
+        Self::with_lock_and(has_fixed_members, |_| {})
     }
 
     fn with_lock_and(
-        is_majority: bool,
+        has_fixed_members: bool,
         configure: fn(&mut StateMachine),
     ) -> (Self, [Incarnation; 3]) {
         let nodes = [1, 2, 3].map(Incarnation);
         let mut mesh =
             Mesh::start(&nodes, MeshConfig { settings: SETTINGS, options: OPTIONS, tick_ms: 20 });
-        if is_majority {
+        if has_fixed_members {
             mesh.stable_membership = Some(nodes.into());
             mesh.machines.values_mut().for_each(|machine| machine.disk().require_synced_votes());
         }
@@ -56,6 +56,15 @@ impl Cluster {
         self.run(8_000);
     }
 
+    /// Like [`Self::show_all`], and gives up the values that no running node has.
+    fn recover(&mut self) {
+        self.show_all();
+        for node in Vec::from_iter(self.mesh.machines.keys().copied()) {
+            self.mesh.inject(node, Event::AbandonValues);
+        }
+        self.run(1_000);
+    }
+
     fn request(&mut self, node: Incarnation, kind: RequestKind) -> Option<Reply> {
         let number = self.mesh.start_request(node, alice(), kind);
         self.run(500);
@@ -73,10 +82,6 @@ impl Cluster {
         let (restarted, now) = (Incarnation(node.0 + RESTART_OFFSET), Millis(self.mesh.now));
         let (mut machine, on_disk) =
             (StateMachine::new(restarted, SETTINGS, 9), self.disks.read(node));
-        machine.set_value_settings(ValueSettings {
-            replica_wait_ms: 5_000,
-            ..ValueSettings::default()
-        });
         machine.disk().restore_votes(on_disk.votes.as_ref().expect("votes"), now);
         on_disk
             .into_slots()
@@ -163,13 +168,13 @@ fn a_leaving_node_stays_until_the_others_have_a_majority_without_it() {
     cluster.mesh.machines.remove(&dead);
     cluster.show_all();
     let mesh = &mut cluster.mesh;
-    let mut state =
-        ClusterState { serving: Serving::Degraded, ..mesh.cluster_state(&[staying], &[]) };
+    let mut state = mesh.cluster_state(&[staying], &[]);
+    (state.serving, state.has_quorum) = (Serving::Degraded, true);
     state.live.insert(leaving);
     mesh.inject(leaving, Event::Leave);
     // The others can take the slots already, but this node doesn't know yet that the new set is committed.
     mesh.set_cluster_state(&[leaving], &state);
-    state.memberships = Some([vec![NameHash::of(&name(staying))]].into());
+    state.memberships = [vec![NameHash::of(&name(staying))]].into();
     mesh.set_cluster_state(&[staying], &state);
     cluster.run(8_000);
     assert_eq!(cluster.mesh.drained, []);
@@ -193,32 +198,9 @@ fn nodes_that_all_have_new_names_join_the_first_of_them() {
     assert_eq!(mesh.caught_up, [second, third].into());
 }
 
-/// The disks agree on a replica set that the member has replaced since.
-#[test]
-fn by_default_nodes_that_have_seen_a_member_do_not_serve_from_their_old_disks() {
-    let (mut cluster, [owner, follower, third]) = Cluster::with_lock(false);
-    cluster.stop(follower);
-    cluster.show_all();
-    cluster.stop(owner);
-    cluster.show_all();
-    assert_eq!(cluster.request(third, unlock()).map(is_granted), Some(Ok(true)));
-
-    let returning = [cluster.start(owner), cluster.start(follower)];
-    cluster.mesh.earlier_members = returning.map(|node| (node, vec![third])).into();
-    cluster.mesh.partitioned = vec![third];
-    cluster.mesh.set_view(&returning);
-    cluster.run(3_000);
-    assert_eq!(cluster.request(returning[0], read()), Some(Reply::Failed(ErrorCode::NoReplica)));
-
-    cluster.mesh.partitioned.clear();
-    cluster.show_all();
-    assert_eq!(cluster.request(returning[0], read()).map(lock_holder), Some(None));
-    assert!(cluster.mesh.machines[&returning[0]].status().has_forgotten_earlier_members);
-}
-
 /// The last node takes one write and crashes. The node that it had replicated to starts first.
 #[test]
-fn by_default_the_last_write_of_a_lone_node_survives_an_earlier_start_of_another() {
+fn the_last_write_of_a_lone_node_survives_the_recovery_of_another() {
     let (mut cluster, [owner, follower, third]) = Cluster::with_lock(false);
     cluster.stop(follower);
     cluster.stop(third);
@@ -227,7 +209,7 @@ fn by_default_the_last_write_of_a_lone_node_survives_an_earlier_start_of_another
     cluster.mesh.machines.remove(&owner);
 
     let follower = cluster.start(follower);
-    cluster.show_all();
+    cluster.recover();
     assert_eq!(cluster.request(follower, read()).map(lock_holder), Some(Some("a".into())));
     cluster.start(owner);
     cluster.show_all();
@@ -236,7 +218,7 @@ fn by_default_the_last_write_of_a_lone_node_survives_an_earlier_start_of_another
 
 /// Both replicas crash before their disks learn that the last write is committed. The third node has an older copy.
 #[test]
-fn by_default_a_write_that_seems_uncommitted_survives_an_unclean_failover() {
+fn a_write_that_seems_uncommitted_survives_an_unclean_failover() {
     let (mut cluster, [owner, follower, third]) = Cluster::with_lock(false);
     let old_copy = cluster.stored_slot(follower);
     assert_eq!(cluster.request(owner, unlock()).map(is_granted), Some(Ok(true)));
@@ -245,7 +227,7 @@ fn by_default_a_write_that_seems_uncommitted_survives_an_unclean_failover() {
 
     let third = cluster.start(third);
     cluster.restore_slot(third, old_copy);
-    cluster.show_all();
+    cluster.recover();
     assert_eq!(cluster.request(third, read()).map(lock_holder), Some(Some("a".into())));
     cluster.start(owner);
     cluster.show_all();
@@ -302,7 +284,7 @@ fn a_write_returns_with_a_node_that_vanished_long_before_the_claim() {
 }
 
 #[test]
-fn by_default_a_write_that_was_in_flight_when_the_others_failed_survives_their_earlier_start() {
+fn a_write_that_was_in_flight_when_the_others_failed_survives_their_recovery() {
     let (mut cluster, [owner, follower, third]) = Cluster::with_lock(false);
     cluster.stop(follower);
     cluster.stop(third);
@@ -313,7 +295,7 @@ fn by_default_a_write_that_was_in_flight_when_the_others_failed_survives_their_e
     cluster.mesh.machines.remove(&owner);
 
     let follower = cluster.start(follower);
-    cluster.show_all();
+    cluster.recover();
     cluster.start(owner);
     cluster.show_all();
     assert_eq!(cluster.request(follower, read()).map(lock_holder), Some(None));

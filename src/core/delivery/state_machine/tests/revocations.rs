@@ -79,6 +79,24 @@ fn later_tokens_are_admitted_after_the_wait_and_all_when_a_replica_returns() {
 }
 
 #[test]
+fn the_wait_for_replicas_ends_although_all_other_nodes_restart_meanwhile() {
+    let (mut mesh, [owner, follower, mut rest @ ..]) = five_nodes(false);
+    revoke(&mut mesh, rest[0]);
+    run_without(&mut mesh, &[owner, follower], 6_000);
+
+    for node in &mut rest {
+        mesh.now += 85_000;
+        *node = restart(&mut mesh, *node);
+        run_without(&mut mesh, &[owner, follower], 6_000);
+        assert_eq!(connect(&mut mesh, *node), Err(ErrorCode::NoReplica));
+    }
+
+    mesh.now += 22_000;
+    mesh.run(1_000);
+    assert!(record(&mut mesh, rest[0]).is_ok());
+}
+
+#[test]
 fn a_loss_keeps_its_time_with_the_next_owner_and_ends_when_its_revocations_expire() {
     let (mut mesh, [owner, follower, third, fourth, _]) = five_nodes(false);
     revoke(&mut mesh, third);
@@ -120,6 +138,7 @@ fn an_operator_can_give_up_a_loss_for_good() {
     lose_replicas(&mut mesh, [owner, follower], rest[0]);
 
     for node in rest {
+        mesh.inject(node, Event::AbandonValues);
         mesh.inject(node, Event::AbandonRevocations);
     }
     assert_eq!(connect(&mut mesh, rest[0]), Ok(0));

@@ -60,37 +60,3 @@ fn batched_writes_reach_each_follower_in_one_frame() {
     let changes: Vec<usize> = changes.collect();
     assert!(changes.len() <= 2 && changes.iter().sum::<usize>() == 50, "{changes:?}");
 }
-
-#[test]
-fn a_new_owner_refuses_values_if_others_still_see_the_members_that_it_has_lost() {
-    for others_see_them in [false, true] {
-        let mut mesh = Mesh::new();
-        let all @ [first, second, successor, other] = [1, 2, 3, 4].map(Incarnation);
-        mesh.machines.insert(other, StateMachine::new(other, SETTINGS, 4));
-        mesh.set_view(&all);
-        mesh.run(1_000);
-        mesh.machines.retain(|node, _| ![first, second].contains(node));
-        mesh.drop_if = |frame| matches!(frame, PeerFrame::Promise(_));
-        mesh.set_view_on(
-            if others_see_them { &all[2..3] } else { &all[2..] },
-            &[successor, other],
-            &[],
-        );
-        let ownership = mesh.machines[&successor].ownership();
-        let is_claimed =
-            |slot| ownership.promised(slot).owner == successor && !ownership.owns(slot);
-        let keys = (0_u8..=255).map(|n| ValueKey::new(KeySpace::Database(0), &[n]));
-        let key = keys.flatten().find(|key| is_claimed(key.slot(SLOTS))).expect("a claim");
-        // By then they have been gone for so long that their departure alone no longer counts.
-        mesh.run(5_500);
-        mesh.drop_if = |_| false;
-        mesh.run(2_000);
-        assert!(mesh.machines[&successor].ownership().owns(key.slot(SLOTS)));
-        let reply = mesh.request(successor, set(key));
-        assert_eq!(
-            matches!(reply, Reply::Failed(ErrorCode::NoReplica)),
-            others_see_them,
-            "{reply:?}"
-        );
-    }
-}

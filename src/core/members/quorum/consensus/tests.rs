@@ -1,8 +1,8 @@
-//! Tests of which side of a network partition may serve.
+//! Tests of which side of a network partition has a quorum. To *serve* here is to serve values.
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::quorum::{NameHash, Phase, QuorumState, STABLE_AFTER_MS};
+use crate::quorum::{DIALERS_WAIT_MS, NameHash, Phase, QuorumState, STABLE_AFTER_MS};
 use crate::serving::Policy;
 use crate::view::{Member, View};
 use orbweb_primitives::ids::NodeId;
@@ -15,6 +15,8 @@ struct Nodes {
     /// The nodes whose disks accept no writes.
     stalled_disks: String,
     leaving: String,
+    /// The nodes that run release 0.7 with `partition = "serve"`.
+    abstaining: String,
     seeds: String,
     expected: Option<usize>,
     now: Millis,
@@ -24,8 +26,13 @@ fn id(name: char) -> NodeId {
     NodeId { name: name.to_string().parse().unwrap(), incarnation: Incarnation(name as u128) }
 }
 
+/// The node that has the casting vote among these.
+fn holder(names: &str) -> char {
+    names.chars().min_by_key(|name| NameHash::of(&id(*name).name)).unwrap()
+}
+
 fn new_quorum(bootstrap_expect: Option<usize>) -> Quorum {
-    Quorum::new(Policy { needs_majority: true, bootstrap_expect, ..Policy::default() })
+    Quorum::new(Policy { bootstrap_expect, ..Policy::default() })
 }
 
 impl Nodes {
@@ -36,6 +43,7 @@ impl Nodes {
             disks: BTreeMap::new(),
             stalled_disks: String::new(),
             leaving: String::new(),
+            abstaining: String::new(),
             seeds: names.to_owned(),
             expected: None,
             now: Millis(0),
@@ -58,11 +66,12 @@ impl Nodes {
 
     /// The same for sides that overlap. Each pair has some nodes, and the side that they see.
     fn observe_views(&mut self, views: &[(&str, &str)]) -> String {
-        let gossip: BTreeMap<char, (NodeId, QuorumState)> = self
-            .quorums
-            .iter()
-            .map(|(name, quorum)| (*name, (id(*name), quorum.state())))
-            .collect();
+        let state = |name: char, quorum: &Quorum| match self.abstaining.contains(name) {
+            true => QuorumState { abstains: true, ..QuorumState::default() },
+            false => quorum.state(),
+        };
+        let gossip: BTreeMap<char, (NodeId, QuorumState)> =
+            self.quorums.iter().map(|(name, it)| (*name, (id(*name), state(*name, it)))).collect();
         let mut serving = String::new();
         for (observers, side) in views {
             let up = side.chars().filter(|name| !self.leaving.contains(*name));
@@ -76,7 +85,7 @@ impl Nodes {
             for name in observers.chars() {
                 let observation = Observation {
                     copies: 2,
-                    has_seeds: false,
+                    has_seeds: self.seeds.chars().any(|seed| seed != name),
                     me: id(name).incarnation,
                     stalled: false,
                     view: &view,
@@ -84,7 +93,7 @@ impl Nodes {
                     missing_seeds: self.seeds.chars().filter(|seed| !side.contains(*seed)).count(),
                 };
                 let quorum = self.quorums.get_mut(&name).unwrap();
-                if quorum.observe(self.now, observation).has_majority() {
+                if quorum.observe(self.now, observation).has_quorum {
                     serving.push(name);
                 }
                 if let Some(disk) =
@@ -176,25 +185,37 @@ fn nodes_serve_however_long_their_views_have_differed() {
 }
 
 #[test]
-fn neither_side_of_an_even_partition_serves() {
-    let mut nodes = Nodes::new("abcd");
-    nodes.observe(&["abcd"]);
-    assert_eq!(nodes.observe_for(60_000, &["ab", "cd"]), "");
+fn the_casting_vote_decides_an_even_partition() {
+    for (all, sides) in [("ab", ["a", "b"]), ("abcd", ["ab", "cd"])] {
+        let mut nodes = Nodes::new(all);
+        nodes.observe(&[all]);
+        let with_vote = sides.into_iter().find(|side| side.contains(holder(all))).unwrap();
+        assert_eq!(nodes.observe(&sides), with_vote);
+        assert_eq!(nodes.observe_for(60_000, &sides), with_vote);
+    }
 }
 
 #[test]
-fn nodes_may_die_one_after_the_other_until_two_are_left() {
+fn a_graceful_stop_hands_over_the_casting_vote() {
+    let mut nodes = Nodes::with_disks("ab");
+    let (first, second) = (holder("ab").to_string(), "ab".replace(holder("ab"), ""));
+    nodes.drain(holder("ab"), "ab");
+    nodes.restart(&first);
+    assert_eq!(nodes.observe_for(60_000, &[&first, &second]), second);
+}
+
+#[test]
+fn nodes_may_die_one_after_the_other_until_one_is_left() {
     let mut nodes = Nodes::new("abcde");
     nodes.observe(&["abcde"]);
-    for remaining in ["abcd", "abc", "ab"] {
+    for remaining in ["abcd", "abc", "ab", &holder("ab").to_string()] {
         assert_eq!(nodes.observe_for(STABLE_AFTER_MS + 500, &[remaining]), remaining);
     }
-    assert_eq!(nodes.observe_for(60_000, &["a"]), "");
 }
 
 #[test]
 fn nodes_may_be_replaced_one_after_the_other_without_a_pause() {
-    let mut nodes = Nodes { seeds: String::new(), ..Nodes::new("abcdef") };
+    let mut nodes = Nodes { seeds: "abc".to_owned(), ..Nodes::new("abcdef") };
     for live in ["abc", "bc", "bcd", "cd", "cde", "de", "def"] {
         assert_eq!(nodes.observe_for(500, &[live]), live);
     }
@@ -264,14 +285,89 @@ fn after_most_nodes_have_restarted_all_must_be_present() {
 }
 
 #[test]
-fn a_new_cluster_forms_once_most_of_its_seeds_run() {
-    let mut nodes = Nodes::new("abcde");
-    for (running, serving) in [("a", ""), ("ab", ""), ("abc", "abc"), ("abcd", "abcd")] {
+fn a_new_cluster_forms_once_all_its_seeds_run() {
+    let mut nodes = Nodes { seeds: "abcd".to_owned(), ..Nodes::new("abcde") };
+    for (running, serving) in [("a", ""), ("abc", ""), ("abce", ""), ("abcd", "abcd")] {
         assert_eq!(nodes.observe_for(60_000, &[running]), serving);
     }
     let with_one_seed = || Nodes { seeds: "a".to_owned(), ..Nodes::new("abc") };
-    assert_eq!(with_one_seed().observe(&["a", "b"]), "a");
-    assert_eq!(with_one_seed().observe(&["ab"]), "ab");
+    assert_eq!(with_one_seed().observe_for(60_000, &["a", "bc"]), "a");
+    assert_eq!(with_one_seed().observe_for(200, &["ab"]), "ab");
+}
+
+#[test]
+fn an_upgrade_does_not_wait_for_a_seed_that_is_long_gone() {
+    let mut nodes =
+        Nodes { seeds: "abx".to_owned(), abstaining: "bc".to_owned(), ..Nodes::new("abc") };
+    for _ in 0..3 {
+        assert_eq!(nodes.observe_views(&[("a", "abc")]), "a");
+    }
+    assert_eq!(nodes.observe_views(&[("a", "ab")]), "a", "a failure doesn't stop it either");
+}
+
+/// Three members with disks, and three new nodes, of which `x` has seen the members without getting a vote.
+fn with_newcomers() -> Nodes {
+    let mut nodes = Nodes::with_disks("abc");
+    nodes.disks.extend("xyz".chars().map(|name| (name, Membership::default())));
+    nodes.restart("xyz");
+    nodes.observe_views(&[("x", "ax")]);
+    nodes
+}
+
+#[test]
+fn new_nodes_found_no_cluster_beside_the_members_that_one_of_them_has_seen() {
+    let mut nodes = with_newcomers();
+    assert_eq!(nodes.observe_for(60_000, &["abc", "xyz"]), "abc");
+    assert_eq!(nodes.observe_for(1_000, &["abcxyz"]), "abcxyz");
+}
+
+#[test]
+fn a_new_node_remembers_the_members_that_it_has_seen_after_a_restart() {
+    let mut nodes = with_newcomers();
+    nodes.restart("x");
+    assert_eq!(nodes.observe_for(60_000, &["abc", "xyz"]), "abc");
+}
+
+#[test]
+fn a_seed_that_restarts_empty_waits_for_its_peers_to_dial_it() {
+    let mut nodes = Nodes { seeds: "a".to_owned(), ..Nodes::new("abc") };
+    nodes.observe_for(500, &["abc"]);
+    nodes.restart("a");
+    assert_eq!(nodes.observe_for(DIALERS_WAIT_MS - 100, &["a", "bc"]), "bc");
+    assert_eq!(nodes.observe(&["abc"]), "abc");
+}
+
+#[test]
+fn empty_disks_under_the_old_names_have_no_votes() {
+    let mut nodes = Nodes::with_disks("abc");
+    nodes.disks.extend(['a', 'b'].map(|name| (name, Membership::default())));
+    nodes.restart("ab");
+    assert_eq!(nodes.observe_for(60_000, &["abc"]), "");
+}
+
+#[test]
+fn a_node_that_loses_power_while_it_joins_takes_no_quorum_with_it() {
+    let (joiner, member) = (holder("ab").to_string(), "ab".replace(holder("ab"), ""));
+    let mut nodes = Nodes::with_disks(&member);
+    nodes.disks.insert(holder("ab"), Membership::default());
+    nodes.restart(&joiner);
+    nodes.stalled_disks.clone_from(&joiner);
+    nodes.observe_for(1_000, &["ab"]);
+    assert_eq!(nodes.observe(&[&member]), member);
+}
+
+#[test]
+fn after_all_nodes_were_stopped_within_seconds_any_majority_has_a_quorum() {
+    for returning in ["ab", "ac", "bc"] {
+        let mut nodes = Nodes::with_disks("abc");
+        nodes.drain('a', "abc");
+        nodes.leaving = "b".into();
+        nodes.observe_for(2_000, &["bc"]);
+
+        nodes.leaving.clear();
+        nodes.restart("abc");
+        assert_eq!(nodes.observe(&[returning]), returning);
+    }
 }
 
 #[test]
@@ -329,7 +425,9 @@ fn when_one_of_two_drained_nodes_returns_the_other_counts_again() {
     let shrunk = || {
         let mut nodes = Nodes::with_disks("abcd");
         nodes.drain('d', "abcd");
+        nodes.now = nodes.now + STABLE_AFTER_MS;
         nodes.drain('b', "abc");
+        nodes.now = nodes.now + STABLE_AFTER_MS;
         nodes.drain('c', "ac");
         assert_eq!(nodes.sets('a'), ["a"]);
         nodes.restart("abcd");
@@ -386,7 +484,7 @@ fn a_set_that_was_replaced_does_not_count_again() {
 #[test]
 fn sets_do_not_pile_up_while_nodes_keep_joining() {
     let all: String = ('a'..='z').chain('0'..='9').collect();
-    let mut nodes = Nodes { seeds: String::new(), ..Nodes::new(&all) };
+    let mut nodes = Nodes { seeds: "abc".to_owned(), ..Nodes::new(&all) };
     for len in 3..=all.len() {
         assert_eq!(nodes.observe(&[&all[..len]]), all[..len]);
         let proposed = nodes.quorums.values().flat_map(|it| &it.membership.sets);

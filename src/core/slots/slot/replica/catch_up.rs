@@ -47,7 +47,7 @@ impl AnySlot<'_> {
             let cluster = &node.cluster;
             let replicas = usize::from(cluster.placement.slots()) * cluster.replication_factor();
             let average = node.app.memory.usage.breakdown.values
-                / (replicas / cluster.view.len().max(1)).max(1) as u64;
+                / (replicas / cluster.view.storing_len().max(1)).max(1) as u64;
             table.bytes() as u64 >= AVERAGE_FACTOR * average || large_bytes.is_some()
         };
         if table.is_large() && is_above_average() {

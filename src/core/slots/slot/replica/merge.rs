@@ -62,16 +62,11 @@ impl AnySlot<'_> {
         }
         node.app.journal.append_snapshot(&snapshot, from_owner, &mut node.disk);
 
-        // With a majority, only one side of a partition has written.
-        let has_one_history = node.cluster.memberships.is_some();
         let stored = self.0.replica.open(self.0.id, node);
         let last_merge = stored.data.values.merge_id();
         let ends_table = has_table || assembled.is_some() || catch_up == Some(CatchUp::Complete);
         let mut part = AssembledPart { snapshot, table: assembled };
         let result = stored.update(&mut node.app.memory.usage, |data| {
-            if let Some(table) = data.values.existing_mut() {
-                table.set_one_history(has_one_history);
-            }
             let is_refused = catch_up == Some(CatchUp::Refused)
                 || !is_owner && !install_values(&mut data.values, &mut part, from_owner, now);
             let is_applied = data.merge_from(part, from_owner, now);

@@ -12,7 +12,6 @@ use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{Outcome, Response};
-use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::UserChange;
 use orbweb_streams::stream::Stream;
 
@@ -22,9 +21,10 @@ const UNDECIDED: ErrorCode = ErrorCode::TooManyRequests;
 
 impl OwnedSlot<'_> {
     /// Responds with one page of the slot's entries.
-    pub(super) fn export(&mut self, query: &ExportQuery, now: Millis) -> Response {
+    pub(super) fn export(&mut self, query: &ExportQuery, cx: &SlotContext<'_>) -> Response {
+        let now = cx.now;
         let may_miss_data =
-            self.owner.may_miss_registered_data(now) || self.owner.may_miss_data(now);
+            self.owner.may_miss_registered_data(cx.node, now) || self.owner.may_miss_data(now);
         if may_miss_data && !is_disabled(Rule::ExportNeedsReplica) {
             return Response::Failed(ErrorCode::NoReplica);
         }

@@ -80,7 +80,7 @@ impl OwnedSlot<'_> {
                 QueryResult::Ready(Response::Accepted)
             }
             Query::Values(query) => return OwnedValues(self).handle_query(from, number, query, cx),
-            Query::Export(query) => QueryResult::Ready(self.export(query, cx.now)),
+            Query::Export(query) => QueryResult::Ready(self.export(query, cx)),
             Query::Requesters => QueryResult::Ready(Response::Requesters(
                 self.state.possible_requesters(channel, &cx.node.cluster),
             )),

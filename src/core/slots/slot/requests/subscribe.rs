@@ -46,7 +46,7 @@ impl OwnedSlot<'_> {
             Err(_) if subscriber == Subscriber::CatchingUp => UserState::None,
             Err(code) if self.may_miss_records(cx) => return code.into(),
             // No node has acknowledged a record.
-            Err(_) => self.with_loss(empty_user_state(cx), cx),
+            Err(_) => self.qualify(empty_user_state(cx), channel, cx),
         };
         let mut subscribed = Subscribed { user, ..Subscribed::default() };
         if !options.is_stream() || channel.status_user().is_some() {
@@ -57,6 +57,16 @@ impl OwnedSlot<'_> {
         let needs_all = matches!(recover, Recover::Last | Recover::Since(_) | Recover::Unread(_));
         if needs_all && self.owner.may_miss_data(cx.now) {
             return ErrorCode::Internal.into();
+        }
+
+        // Connected clients keep their position: it is valid again when the replicas return.
+        if subscriber == Subscriber::CatchingUp
+            && self.stream(channel).is_none()
+            && self.is_in_outage(cx.node, cx.now)
+            && !is_disabled(Rule::MissingStreamIsUnknown)
+        {
+            (subscribed.recovered, subscribed.position) = (true, recover.position());
+            return QueryResult::Ready(Response::Subscribed(subscribed));
         }
 
         let limit = match subscriber {

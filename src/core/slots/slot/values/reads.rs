@@ -1,7 +1,5 @@
 //! Serves queries for values. A response has the values as they are when the query arrives. If they are uncommitted,
 //! the owner defers the response until the commit. So a key that changes constantly can still be read.
-use std::borrow::Cow;
-
 use super::OwnedValues;
 use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::{NodeState, SlotContext, SlotState};
@@ -33,8 +31,7 @@ pub(crate) fn current_value(
         return None;
     }
 
-    let is_ready =
-        !owner.may_miss_registered_data(now) && owner.set_phase(node, now) == SetPhase::Serving;
+    let is_ready = owner.set_phase(node, now) == SetPhase::Serving;
     (is_ready && owner.has_lease(CommitRule::RegisteredSet, slot.id, now, node)).then_some(state)
 }
 
@@ -46,13 +43,11 @@ impl OwnedValues<'_, '_> {
         received_at: Millis,
         cx: &mut SlotContext<'_>,
     ) -> bool {
-        self.resume_caches(keys, cx);
-        if self.lacks(keys, cx) {
+        if self.may_be_stale(cx) {
             return self.is_refusing(cx);
         }
         if self.0.protocol().request_set(cx) != SetPhase::Serving {
-            // An export has no keys, and waits.
-            return cx.node.disk.has_failed() && !keys.is_empty();
+            return false;
         }
         if keys.iter().any(|key| self.is_expiry_held(key, cx.now)) {
             return false;
@@ -64,7 +59,7 @@ impl OwnedValues<'_, '_> {
     /// Logs the removal of an expired key, before any client sees it as expired. Returns false if the replication log
     /// is full.
     fn log_expiry(&mut self, key: &ValueKey, cx: &mut SlotContext<'_>) -> bool {
-        if !self.table().has_expired(key, cx.now) || self.lacks([key], cx) {
+        if !self.table().has_expired(key, cx.now) {
             return true;
         }
         let removed = self.remove(vec![key.clone()], cx);
@@ -80,10 +75,11 @@ impl OwnedValues<'_, '_> {
         query: &ValueQuery,
         cx: &mut SlotContext<'_>,
     ) {
-        let refusal =
-            DeferredResponse { to, number, response: Response::Failed(ErrorCode::NoDisk) };
-        if !query.is_wait() && self.awaits_failed_disk(cx) {
-            return refusal.send(cx.out);
+        let refusal = |code| DeferredResponse { to, number, response: Response::Failed(code) };
+        if !query.is_wait()
+            && let Some(code) = self.obstacle(cx)
+        {
+            return refusal(code).send(cx.out);
         }
         if !query.is_wait() && !query.keys().iter().all(|key| self.log_expiry(key, cx)) {
             // The requester retries.
@@ -93,7 +89,7 @@ impl OwnedValues<'_, '_> {
         // Until a key has moved, its value here is the current one.
         let has_moved =
             |key: &ValueKey| table.is_misplaced(key) && !table.state(key, cx.now).version.exists;
-        let checks_placement = !self.0.owner.may_miss_registered_data(cx.now);
+        let checks_placement = !self.may_be_stale(cx);
         let (response, is_committed) = match query {
             _ if checks_placement && query.keys().iter().any(has_moved) => {
                 (Response::Value(ValueResponse::Misplaced), false)
@@ -106,9 +102,6 @@ impl OwnedValues<'_, '_> {
             }
             ValueQuery::AwaitMembers(key, kind) => {
                 return self.reserve(&Awaited::Members(key.clone(), *kind), to, number, cx);
-            }
-            _ if self.lacks(&*scope(query), cx) && !self.reads_stored_layout(query.keys(), cx) => {
-                (Response::Failed(ErrorCode::NoReplica), true)
             }
             ValueQuery::Read(key) => {
                 let state = ValueResponse::State(table.state(key, cx.now).without_many_members());
@@ -153,21 +146,13 @@ impl OwnedValues<'_, '_> {
         let last = log.and_then(|log| log.uncommitted_mut().rfind(|it| it.change.writes_values()));
         match last.map(|it| &mut it.waiters) {
             None => response.send(cx.out),
-            Some(_) if cx.node.disk.has_failed() => refusal.send(cx.out),
+            Some(_) if cx.node.disk.has_failed() => refusal(ErrorCode::NoDisk).send(cx.out),
             Some(waiting) if waiting.responses.len() < DEFERRED_MAX => {
                 cx.node.app.counters.queries_deferred += 1;
                 waiting.responses.push(response);
             }
             Some(_) => cx.out.send(to, Lane::Data, PeerFrame::NotOwner { number, owner: None }),
         }
-    }
-}
-
-/// The keys that decide whether a query reads only caches. The empty name stands for all keys of a database.
-pub(in crate::slot) fn scope(query: &ValueQuery) -> Cow<'_, [ValueKey]> {
-    match query {
-        ValueQuery::List { space, .. } => ValueKey::new(*space, b"").into_iter().collect(),
-        _ => query.keys().into(),
     }
 }
 

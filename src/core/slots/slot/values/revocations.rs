@@ -1,7 +1,7 @@
 //! Revocations of tokens are fields of user records, but need the guarantee of values: an owner must know whether it has
 //! all of them. So only a slot's registered replicas commit one, and a slot that waits for its values admits no user.
 //!
-//! That wait ends after `values.replica_wait`. What the slot lacks then is a *loss*. It can only concern tokens that are
+//! Without a quorum, it is enough that a replica of the slot is on this side. Otherwise the wait ends after `values.replica_wait`. What the slot lacks then is a *loss*. It can only concern tokens that are
 //! older, so gateways refuse those, and admit later ones. The loss ends when a replica returns with its data, or when
 //! the lost revocations would have expired.
 //!
@@ -34,13 +34,14 @@ impl OwnedSlot<'_> {
         }
     }
 
-    /// Whether a user's record may be read. An owner that was replaced would miss later revocations.
+    /// Whether a user's record may be read. An owner that was replaced would miss later revocations. One without a quorum
+    /// may miss them anyway, and the call that makes one names its node.
     pub(crate) fn ensure_record_lease(
         &mut self,
         received_at: Millis,
         cx: &mut SlotContext<'_>,
     ) -> bool {
-        let has_revocations = cx.node.tracks_losses_until().is_some();
+        let has_revocations = cx.node.tracks_losses_until().is_some() && cx.node.cluster.has_quorum;
         let rule =
             if has_revocations { CommitRule::RegisteredSet } else { CommitRule::AnyReplicas };
         self.owner.ensure_lease(rule, self.id, received_at, cx)
@@ -54,7 +55,7 @@ impl OwnedValues<'_, '_> {
         ttl_ms: u64,
         cx: &mut SlotContext<'_>,
     ) -> bool {
-        if self.0.owner.may_miss_registered_data(cx.now) {
+        if self.may_be_stale(cx) {
             return self.is_refusing(cx);
         }
 

@@ -71,8 +71,7 @@ impl OwnedValues<'_, '_> {
             (Some(_), ValueRequest::Script(_)) => true,
             (Some(_), _) => !is_disabled(Rule::ScriptLocksSlot),
             (None, ValueRequest::Script(script))
-                if !self.table().replies().contains(operation)
-                    && !self.lacks(request.keys(), cx) =>
+                if !self.table().replies().contains(operation) && self.obstacle(cx).is_none() =>
             {
                 self.remove_expired_before_script(cx);
 
@@ -121,7 +120,7 @@ impl OwnedValues<'_, '_> {
         let bytes = result.transaction.steps.iter().map(ValueStep::size_bytes).sum::<usize>()
             + result.transaction.guards.len() * STEP_OVERHEAD_BYTES;
         let is_small = write_sizes(cx).is_small(bytes) && cx.now.since(started_at) < LONG_SCRIPT_MS;
-        if is_small || self.lacks(result.transaction.keys(), cx) {
+        if is_small || self.may_be_stale(cx) {
             return None;
         }
 

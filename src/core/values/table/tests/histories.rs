@@ -196,34 +196,8 @@ fn a_crash_loop_loses_no_write_or_deletion_of_either_side() {
 }
 
 #[test]
-fn a_table_that_is_too_old_to_compare_is_merged_once() {
-    let (mut owner, mut follower) = (after_crash_loop(TOO_MANY_EPOCHS), other_side());
-    let history = owner.version().expect("a history").history;
-    assert_eq!(
-        [history.epochs.len(), history.archive.len()],
-        [HISTORY_EPOCHS_MAX, ARCHIVED_EPOCHS_MAX]
-    );
-    assert_eq!(keys_after_merging(&follower, &owner), [1, 2, 3, 4]);
-    assert!(!install(&mut follower, &owner));
-
-    let mut unmerged = owner.clone();
-    merge(&mut owner, &follower);
-    merge(&mut unmerged, &owner);
-    assert!(unmerged.value(&key(4), NOW).is_some());
-
-    write(&mut owner, &[(4, false)], true);
-    purge_tombstones(&mut owner);
-    assert_eq!(keys_after_merging(&follower, &owner), [1, 2, 3]);
-    assert!(install(&mut follower, &owner) && follower == owner);
-}
-
-#[test]
-fn with_a_majority_a_table_that_is_too_old_to_compare_is_outdated() {
-    let mut tables = [initial_table(), after_crash_loop(TOO_MANY_EPOCHS)];
-    for table in &mut tables {
-        table.set_one_history(true);
-    }
-    assert_eq!(keys_after_merging(&tables[0], &tables[1]), [2, 3]);
+fn a_table_that_is_too_old_to_compare_is_outdated() {
+    assert_eq!(keys_after_merging(&initial_table(), &after_crash_loop(TOO_MANY_EPOCHS)), [2, 3]);
 }
 
 #[test]
@@ -313,52 +287,9 @@ fn named(name: &str) -> ValueKey {
     ValueKey::new(SPACE, name.as_bytes()).expect("a short key")
 }
 
-#[test]
-fn a_conflicting_transaction_is_rolled_back_atomically() {
-    let mut common = initial_table();
-    transact(&mut common, &["{x}a", "{x}b", "{x}c"]);
-    let (mut earlier, mut later) = (taken_over(&common, 2), taken_over(&common, 3));
-    transact(&mut earlier, &["{x}a", "{x}b"]);
-    let mut advanced = earlier.clone();
-    transact(&mut advanced, &["{y}a", "{y}b"]);
-    transact(&mut later, &["{x}b", "{x}c"]);
-    let orders = [
-        [&earlier, &later, &advanced],
-        [&later, &earlier, &advanced],
-        [&advanced, &later, &earlier],
-    ];
-    for [table, others @ ..] in orders {
-        let mut table = table.clone();
-        for other in others {
-            merge(&mut table, other);
-        }
-        let terms = terms(&table, ["{x}a", "{x}b", "{x}c", "{y}a", "{y}b"]);
-        assert_eq!(terms, ["1", "3", "3", "2", "2"]);
-    }
-}
-
 const KEYS: [&str; 3] = ["{x}a", "{x}b", "{x}c"];
 /// Transactions delete this key instead of setting it.
 const DELETED: &str = "{x}deleted";
-
-#[test]
-fn a_follower_installs_a_result_of_the_same_merge_that_has_rolled_back_a_value() {
-    let mut common = initial_table();
-    transact(&mut common, &KEYS);
-    let (mut earlier, mut later) = (taken_over(&common, 2), taken_over(&common, 3));
-    transact(&mut earlier, &[KEYS[0], DELETED]);
-    write(&mut earlier, &[(3, true)], true);
-    transact(&mut later, &[KEYS[1], DELETED]);
-
-    let (mut owner, mut follower) = (later.clone(), later);
-    purge_tombstones(&mut follower);
-    merge(&mut owner, &earlier);
-    merge(&mut follower, &earlier);
-    assert_ne!(terms(&follower, KEYS), terms(&owner, KEYS));
-
-    assert!(install(&mut follower, &owner));
-    assert_eq!(terms(&follower, KEYS), terms(&owner, KEYS));
-}
 
 /// The tables of two sides of a partition. The first, of term 2, has a transaction on two of [`KEYS`].
 fn both_sides_served() -> (ValueTable, ValueTable) {
@@ -371,13 +302,13 @@ fn both_sides_served() -> (ValueTable, ValueTable) {
 }
 
 #[test]
-fn a_follower_keeps_no_part_of_a_transaction_that_conflicts_only_later() {
+fn a_follower_leaves_a_merge_to_its_owner() {
     let (mut follower, mut owner) = both_sides_served();
     assert!(!install(&mut follower, &owner));
     transact_on(&mut owner, &mut [&mut follower], &KEYS[1..]);
     merge(&mut owner, &follower);
     assert!(install(&mut follower, &owner) && follower == owner);
-    assert_eq!([&owner, &follower].map(|table| terms(table, KEYS)), [["1", "3", "3"]; 2]);
+    assert_eq!([&owner, &follower].map(|table| terms(table, KEYS)), [["2", "3", "3"]; 2]);
 }
 
 #[test]
@@ -444,23 +375,4 @@ fn an_owner_with_an_empty_log_commits_no_change_of_an_earlier_owner() {
     write(&mut isolated, &[(1, false), (3, true)], false);
     isolated.commit_all(epoch(3));
     assert_eq!(keys_after_merging(&isolated, &later), [1, 2]);
-}
-
-#[test]
-fn a_table_that_has_resumed_without_its_replicas_rolls_back_no_older_transaction() {
-    let mut stale = initial_table();
-    let mut complete = stale.clone();
-    transact(&mut complete, &KEYS);
-    stale.record_unclean_failover(epoch(5));
-
-    for start in [ValueTable::default(), stale] {
-        let mut resumed = taken_over(&start, 5);
-        transact(&mut resumed, &KEYS[..2]);
-
-        for (mut table, other) in [(complete.clone(), &resumed), (resumed.clone(), &complete)] {
-            merge(&mut table, other);
-            assert_eq!(terms(&table, KEYS), ["5", "5", "1"]);
-            assert_eq!(table.take_conflicts(), 2);
-        }
-    }
 }

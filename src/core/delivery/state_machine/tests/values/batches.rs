@@ -12,10 +12,6 @@ fn tagged(name: &str) -> ValueKey {
     ValueKey::new(KeySpace::Database(0), format!("{{t}}{name}").as_bytes()).expect("a short key")
 }
 
-fn store(name: &str) -> ValueStep {
-    ValueStep::new(tagged(name), ValueEdit::Set("1".into(), Ttl::Infinite))
-}
-
 fn increment(name: &str) -> ValueStep {
     ValueStep::new(tagged(name), ValueEdit::Add(1))
 }
@@ -42,33 +38,6 @@ fn query(mesh: &mut Mesh, query: ValueQuery) -> ValueResponse {
     match mesh.request(non_owner(mesh), RequestKind::Read(Query::Values(query))) {
         Reply::Value(response) => response,
         other => panic!("{other:?}"),
-    }
-}
-
-#[test]
-fn a_batch_marks_the_same_keys_for_a_rollback_as_single_requests() {
-    let commands: [&[ValueStep]; 6] = [
-        &[store("lone")],
-        &[store("a"), store("b"), store("overwritten")],
-        &[increment("a")],
-        &[store("overwritten")],
-        &[store("twice"), increment("twice")],
-        &[increment("lone")],
-    ];
-    for len in 1..=commands.len() {
-        let mut mesh = Mesh::new();
-        for batch in commands.chunks(len) {
-            run_batch(&mut mesh, batch);
-        }
-
-        let replicas = mesh
-            .machines
-            .values()
-            .filter_map(|node| node.ownership().slot_data(tagged("").slot(SLOTS)));
-        let entries = replicas.flat_map(|data| data.values.snapshot_entries(Millis(mesh.now)));
-        let marked: BTreeSet<_> =
-            entries.filter(|entry| entry.in_transaction).map(|entry| entry.key).collect();
-        assert_eq!(marked, ["a", "b"].map(tagged).into(), "in batches of {len}");
     }
 }
 
