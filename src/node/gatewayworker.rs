@@ -352,10 +352,12 @@ fn cluster_of(snapshot: &Snapshot) -> Cluster {
         ))
     };
     let is_up = snapshot.me().is_some_and(|me| me.metadata.state >= MemberState::Up);
+    let unmet = snapshot.absent.iter().filter(|(_, it)| it.incarnation.is_none() && it.is_dialed);
     Cluster {
         nodes: snapshot.members.iter().filter_map(node).collect(),
         dead: snapshot.dead.iter().map(|node| node.incarnation).collect(),
         names: snapshot.members.iter().map(|it| (it.id.incarnation, it.id.name.clone())).collect(),
+        unmet: unmet.map(|(name, _)| name.clone()).collect(),
         gateways: reachable.map(|(member, gateway)| (gateway, member.id.incarnation)).collect(),
         in_minority: !snapshot.quorum.satisfies_partition(),
         joined: is_up || (snapshot.members.len() > 1 && !snapshot.is_incomplete()),

@@ -36,6 +36,8 @@ pub struct Cluster {
     pub names: BTreeMap<Incarnation, NodeName>,
     /// The nodes whose process is known to have exited.
     pub dead: BTreeSet<Incarnation>,
+    /// The members on this node's disk that it hasn't met since it started.
+    pub unmet: BTreeSet<NodeName>,
     /// The PHP gateways that are registered at other nodes and that local workers can reach, each with its node.
     pub gateways: BTreeMap<SocketAddrV4, Incarnation>,
     /// Whether this node has joined the other nodes, if there are any.

@@ -3,7 +3,8 @@
 //! clients, and forwards it to the peers whose clients it affects. For that, each node advertises the IDs, users and
 //! groups of its clients to its peers.
 //!
-//! A peer that is missing keeps its routes and its queue, so its clients get their messages late and in order.
+//! A peer that is missing keeps its routes and its queue, so its clients get their messages late and in order. That also
+//! holds if one of the two nodes restarts meanwhile.
 //!
 //! This module holds the routing tables and the outgoing queues. It does no I/O; see `event_loop/peer_gateways.rs`.
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -17,6 +18,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::directory::{Directory, NameChange};
+use super::frame::Frame;
 use super::request::{ClientChange, PhpRequest, Recipients};
 use super::roster::{Roster, Standing};
 use orbweb_delivery::peer_table::{Peer, PeerTable};
@@ -24,6 +26,7 @@ use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::reliable_channel::{ChannelEvent, Packet, ReliableChannel};
 
 mod client_ids;
+mod held;
 mod message;
 pub(super) mod model;
 mod pending_tags;
@@ -34,6 +37,7 @@ mod tests;
 
 use client_ids::IdAllocator;
 pub(super) use client_ids::block_of;
+use held::HeldCommands;
 pub(super) use message::{PeerMessage, WorkerStatus};
 use pending_tags::PendingNameHashes;
 use routing::hash_names;
@@ -85,6 +89,7 @@ pub(super) struct PeerGateways {
     local_name_hashes: HashMap<NameHash, u32>,
     /// The status of the local workers, as last advertised.
     workers: WorkerStatus,
+    held: HeldCommands,
 }
 
 #[derive(Debug)]
@@ -159,11 +164,13 @@ impl PeerGateways {
             peers_by_name_hash: HashMap::new(),
             local_name_hashes: HashMap::new(),
             workers: WorkerStatus::default(),
+            held: HeldCommands::default(),
         }
     }
 
+    /// Whether there is no peer, and none is awaited.
     pub(super) fn is_empty(&self) -> bool {
-        self.peers.is_empty()
+        self.peers.is_empty() && !self.held.is_active()
     }
 
     pub(super) fn contains(&self, node: Incarnation) -> bool {
@@ -188,7 +195,13 @@ impl PeerGateways {
             |node: &Incarnation| self.contains(*node) || roster.standing(*node) == Standing::Live;
         let at_address = roster.nodes(Standing::Failed).filter(|(_, it)| *it == address);
         let nodes = at_address.map(|(node, _)| node).filter(is_peer).collect();
+
+        let overdue = self.overdue_commands(&nodes, roster);
         let mut lost = self.set_nodes(&nodes, directory);
+        for (node, frame) in overdue {
+            self.send(node, PeerMessage::Command(frame));
+        }
+        self.held.set_members(&roster.cluster().unmet, now);
 
         for (node, peer) in self.peers.iter_mut() {
             peer.has_exited = roster.has_exited(node);
@@ -196,6 +209,35 @@ impl PeerGateways {
         let changed = self.peers.set_standings(|node| roster.standing(node), now);
         lost.extend(changed.into_iter().filter(|node| roster.standing(*node) >= Standing::Failed));
         lost
+    }
+
+    /// The commands that the new ones among these nodes have missed, because a partition has kept them from this node while
+    /// either has started.
+    fn overdue_commands(
+        &self,
+        nodes: &BTreeSet<Incarnation>,
+        roster: &Roster,
+    ) -> Vec<(Incarnation, Bytes)> {
+        let is_new = |node: &Incarnation| nodes.contains(node) && !self.contains(*node);
+        let mut overdue = Vec::new();
+        for (&node, name) in roster.cluster().names.iter().filter(|(node, _)| is_new(node)) {
+            overdue.extend(self.held.frames_for(name).iter().map(|frame| (node, frame.clone())));
+        }
+
+        // The successor of a peer that has vanished without a sign may have had clients for long.
+        for (node, peer) in self.peers.iter() {
+            let has_vanished = peer.standing != Standing::Live && !peer.has_exited;
+            let Some(successor) = roster.successor(*node).filter(|it| has_vanished && is_new(it))
+            else {
+                continue;
+            };
+            let frames = peer.channel.unacked().filter_map(|message| match message {
+                PeerMessage::Command(frame) if is_sent_by_name(frame) => Some(frame.clone()),
+                _ => None,
+            });
+            overdue.extend(frames.map(|frame| (successor, frame)));
+        }
+        overdue
     }
 
     /// Sets the peers, and returns those that were removed.
@@ -327,6 +369,10 @@ impl PeerGateways {
 
     /// Forwards a command to the peers whose clients it may affect.
     pub(super) fn forward_command(&mut self, request: &PhpRequest<'_>, frame: &Bytes) {
+        if self.held.is_active() && !self.is_for_known_client(request) {
+            self.held.push(frame);
+        }
+
         let targets = self.command_targets(request);
         for node in &targets {
             self.forward_to(*node, request, frame.clone());
@@ -370,6 +416,7 @@ impl PeerGateways {
         now: Instant,
         is_reliable: impl Fn(Incarnation) -> bool,
     ) -> Vec<(Incarnation, PeerPacket)> {
+        self.held.expire(now);
         self.peers.retransmit_lost(|node| !is_reliable(node), now);
 
         let mut packets = Vec::new();
@@ -489,7 +536,8 @@ impl PeerGateways {
 
     /// The total size of the backlogs for all peers.
     pub(super) fn bytes(&self) -> usize {
-        self.peers.values().map(|peer| peer.channel.unacked_bytes()).sum()
+        self.peers.values().map(|peer| peer.channel.unacked_bytes()).sum::<usize>()
+            + self.held.bytes()
     }
 
     /// The size of the backlog for one peer.
@@ -504,6 +552,10 @@ impl PeerGateways {
         is_low_on_memory: impl Fn() -> bool,
         directory: &mut Directory,
     ) -> Vec<Incarnation> {
+        if self.held.bytes() > SMALL_BACKLOG_BYTES_MAX && is_low_on_memory() {
+            self.held.drop_backlog();
+        }
+
         let overflows = |peer: &PeerGateway| {
             let (bytes, is_missing) =
                 (peer.channel.unacked_bytes(), peer.standing != Standing::Live);
@@ -558,6 +610,18 @@ impl PeerGateways {
             |it: &PeerGateway| it.workers.congested || it.channel.unacked_bytes() >= bytes_max;
         self.peers.get(&node).is_some_and(congested)
     }
+}
+
+/// Whether a command sends a message to users, to groups or to all. Unlike client IDs, these outlast a restart.
+fn is_sent_by_name(frame: &Bytes) -> bool {
+    let Ok(frame) = Frame::parse(frame) else { return false };
+    matches!(
+        PhpRequest::parse(&frame),
+        Ok(PhpRequest::Send(
+            Recipients::Users(_) | Recipients::Groups { .. } | Recipients::All { .. },
+            _
+        ))
+    )
 }
 
 fn deduplicated(nodes: impl Iterator<Item = Incarnation>) -> NodeList {

@@ -16,7 +16,7 @@ use orbweb_protocol::ids::Incarnation;
 /// A node that is missing for this long has failed. If its process is known to have exited, it has failed at once.
 pub(crate) const FAILURE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long messages are queued for a missing node. Linux gives up a TCP connection after about the same time.
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+pub(crate) const QUEUE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// The live nodes, and those that were live earlier.
 #[derive(Debug)]

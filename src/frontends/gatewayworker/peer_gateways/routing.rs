@@ -76,6 +76,20 @@ impl PeerGateways {
         }
     }
 
+    /// Whether a command concerns one client, of this node or of a peer.
+    pub(super) fn is_for_known_client(&self, request: &PhpRequest<'_>) -> bool {
+        match request {
+            PhpRequest::Send(Recipients::One(client), _)
+            | PhpRequest::Kick(client, _)
+            | PhpRequest::Destroy(client)
+            | PhpRequest::Change(client, _) => {
+                let block = block_of(*client);
+                self.ids.owns(block) || self.block_owners.contains_key(&block)
+            }
+            _ => false,
+        }
+    }
+
     /// Whether a command for a client is forwarded to a peer that is live.
     pub(crate) fn is_at_live_peer(&self, client: u32) -> bool {
         let peer = self.block_owners.get(&block_of(client)).and_then(|node| self.peers.get(node));

@@ -292,3 +292,53 @@ fn a_cut_does_not_move_a_message_behind_a_later_join_of_its_sender() {
     cluster.run_until_stable();
     assert_eq!(cluster.nodes[1].received, [b"2"]);
 }
+
+/// A node with its roster. Nodes whose numbers end in the same digit have the same name.
+struct Member {
+    routing: model::UserRouting,
+    roster: Roster,
+    id: Incarnation,
+}
+
+impl Member {
+    fn start(id: u128) -> Self {
+        let routing = model::UserRouting::new(Incarnation(id), id as u16);
+        Self { routing, roster: Roster::default(), id: Incarnation(id) }
+    }
+
+    fn sees(&mut self, cluster: crate::backup::Cluster, now: Instant) {
+        self.roster.set_cluster(cluster, now);
+        self.routing.set_roster(&self.roster, "127.0.0.1:1236".parse().expect("an address"), now);
+    }
+
+    /// Passes the due packets to another node, and returns what its clients get.
+    fn send_to(&mut self, other: &mut Self, now: Instant) -> Vec<Bytes> {
+        let packets = self.routing.due_packets(now).into_iter().filter(|(to, _)| *to == other.id);
+        let packets = Vec::from_iter(packets.map(|(_, packet)| packet));
+        let deliveries =
+            packets.iter().flat_map(|it| other.routing.handle_packet(self.id, it, now));
+        deliveries.map(|(_, message)| message).collect()
+    }
+}
+
+#[test]
+fn messages_wait_in_both_directions_if_a_node_restarts_while_another_is_cut_off() {
+    use crate::roster::tests::cluster;
+    let (mut cut_off, mut restarted, now) = (Member::start(1), Member::start(12), Instant::now());
+    cut_off.routing.connect("alice");
+    cut_off.sees(cluster(&[1, 2]), now);
+    cut_off.sees(cluster(&[1]), now);
+
+    let unmet = ["n1".parse().expect("a name")].into();
+    restarted.sees(crate::backup::Cluster { unmet, ..cluster(&[12]) }, now);
+    restarted.routing.connect("bob");
+    for text in [b"1", b"2"] {
+        restarted.routing.send_to_user("alice", text);
+        cut_off.routing.send_to_user("bob", text);
+    }
+
+    cut_off.sees(cluster(&[1, 12]), now);
+    restarted.sees(cluster(&[1, 12]), now);
+    assert_eq!(restarted.send_to(&mut cut_off, now), ["1", "2"]);
+    assert_eq!(cut_off.send_to(&mut restarted, now), ["1", "2"]);
+}
