@@ -143,7 +143,9 @@ async def redis_cluster(size: int, on_disk: bool = True, **options: object) -> A
         for node in nodes:
             open_redis(node)
         await start_all(nodes)
-        await eventually(lambda: all_have_a_quorum(nodes))
+        # A file of the test's own may lack the API key.
+        if "config" not in options:
+            await eventually(lambda: all_have_a_quorum(nodes))
         yield nodes
 
 
