@@ -318,9 +318,13 @@ async def test_pods_discover_each_other_by_one_dns_name_and_leave_without_data_l
                     assert await pod.exit_code(within=40) == 0
                     del k8s.dns.pods[pod.name]
 
-            # The first pod finds only itself, and the others find the first.
-            await start(pods[0])
+            # The first pod finds only itself, and waits for the others.
+            k8s.dns.pods[pods[0].name] = pods[0].host
+            pods[0].launch()
+            await pods[0].wait_for_log("node.listening")
+            assert await pods[0].get_status_code("/readyz") == 503
             await start(*pods[1:])
+            await pods[0].ready()
             await c.settled()
             # A pod that moves to another machine keeps its name and gets another address.
             await stop(pods[2])

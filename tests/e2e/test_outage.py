@@ -133,6 +133,8 @@ async def test_a_read_only_data_directory_is_loaded() -> None:
         assert set(await publish(c, CHANNELS)) == {1}
         await stop_all(c)
         c[0].prefix = [*READ_ONLY, str(c.directory / "n1")]
+        # By default, it would acknowledge nothing without its disk.
+        c[0].args += ["--set", "data_sync=100ms"]
         await start_all(c)
         assert set(await publish(c, CHANNELS)) == {2}
         await eventually(lambda: "data.failed" in c[0].log, 10, "it says that it can't write")
