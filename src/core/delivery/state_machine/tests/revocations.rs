@@ -181,6 +181,20 @@ fn older_tokens_stay_refused_if_an_operator_gives_up_only_the_values() {
 }
 
 #[test]
+fn a_replica_that_returns_ends_the_loss_of_a_slot_that_was_given_up() {
+    let (mut mesh, [owner, follower, rest @ ..]) = five_nodes(true);
+    revoke(&mut mesh, owner);
+    run_without(&mut mesh, &[owner, follower], 6_000);
+    for node in rest {
+        mesh.inject(node, Event::AbandonValues);
+    }
+    mesh.run(6_000);
+
+    run_without(&mut mesh, &[owner], 8_000);
+    assert_eq!(connect(&mut mesh, rest[0]), Ok(1));
+}
+
+#[test]
 fn a_cluster_with_values_but_no_revocations_admits_users_without_their_replicas() {
     let (mut mesh, [owner, follower, third, ..]) = five_nodes(true);
     mesh.request(owner, locks::lock("a"));

@@ -201,6 +201,12 @@ fn a_table_that_is_too_old_to_compare_is_outdated() {
 }
 
 #[test]
+fn a_merge_keeps_writes_from_an_epoch_that_the_other_table_would_have_forgotten() {
+    let recovered = taken_over(&other_side(), 10 * TOO_MANY_EPOCHS as u64);
+    assert!(keys_after_merging(&recovered, &after_crash_loop(TOO_MANY_EPOCHS)).contains(&4));
+}
+
+#[test]
 fn tables_that_have_split_recently_share_the_epochs_that_both_have_forgotten() {
     let mut one = after_crash_loop(TOO_MANY_EPOCHS);
     let mut other = taken_over(&one, one.epoch().term + 1);
