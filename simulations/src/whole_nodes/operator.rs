@@ -1,4 +1,4 @@
-//! What an operator does to a cluster that has lost nodes for good.
+//! The steps with which an operator recovers a cluster that has lost nodes for good.
 use std::time::Duration;
 
 use orbweb_api::RecoverResult;

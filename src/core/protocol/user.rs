@@ -122,7 +122,7 @@ pub enum UserState {
 /// The first protocol version with [`UserState::Partial`].
 pub const PROTOCOL_OF_PARTIAL_RECORDS: u16 = 9;
 
-/// What an owner knows of a record while all of its replicas may be missing. A connection keeps the other fields that it has.
+/// The known part of a record whose replicas may all be missing. A connection keeps the other fields that it has.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PartialRecord {
     /// The fields that are known to exist.

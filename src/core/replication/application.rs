@@ -39,7 +39,7 @@ pub trait Application: Replicated {
     fn has_waiting_requests(&self, slot: Slot) -> bool;
 }
 
-/// What a message may need from the application's clients on this node. `()` stands for a node without any.
+/// The application's clients on this node, as far as messages need them. `()` stands for a node without any.
 pub trait LocalClients<A: Application> {
     /// The reports for the claimant of a slot, with their sizes in bytes.
     fn reports(&self, _slot: Slot) -> Vec<Measured<A::Report>> {

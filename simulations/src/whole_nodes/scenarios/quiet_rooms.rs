@@ -30,7 +30,7 @@ const CLOSED_ROOM: usize = 0;
 /// The time for a delivery, or for the repair of one.
 const SETTLE_TIME: Duration = Duration::from_secs(6);
 
-/// What the phone has seen in one room.
+/// The pushes that the phone has got in one room.
 #[derive(Default, Debug)]
 struct Room {
     messages: Vec<u64>,

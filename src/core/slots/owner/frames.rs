@@ -22,7 +22,7 @@ pub struct LocalInterest<F> {
     pub has_waiters: bool,
 }
 
-/// What a claimant must learn about this node's clients.
+/// This node's clients, as they are reported to a claimant.
 struct Subscriptions<F> {
     local: LocalInterest<F>,
     /// The requesters that this node serves as an owner. The claimant may not know them yet.
