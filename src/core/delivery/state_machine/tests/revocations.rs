@@ -162,9 +162,9 @@ fn an_operator_can_give_up_missing_revocations() {
     assert_eq!(connect(&mut mesh, rest[0]), Ok(0));
 }
 
-#[test]
-fn older_tokens_stay_refused_if_an_operator_gives_up_only_the_values() {
-    let (mut mesh, [owner, follower, rest @ ..]) = five_nodes(true);
+/// Both replicas of alice's revocation are missing, and an operator gave up their values 6 s ago.
+fn values_given_up() -> (Mesh, [Incarnation; 5]) {
+    let (mut mesh, nodes @ [owner, follower, rest @ ..]) = five_nodes(true);
     revoke(&mut mesh, owner);
     run_without(&mut mesh, &[owner, follower], 6_000);
 
@@ -172,6 +172,12 @@ fn older_tokens_stay_refused_if_an_operator_gives_up_only_the_values() {
         mesh.inject(node, Event::AbandonValues);
     }
     mesh.run(6_000);
+    (mesh, nodes)
+}
+
+#[test]
+fn older_tokens_stay_refused_if_an_operator_gives_up_only_the_values() {
+    let (mut mesh, [_, _, rest @ ..]) = values_given_up();
     assert!((6_000..7_000).contains(&loss_age_ms(&mut mesh, rest[0])));
 
     for node in rest {
@@ -182,13 +188,7 @@ fn older_tokens_stay_refused_if_an_operator_gives_up_only_the_values() {
 
 #[test]
 fn a_replica_that_returns_ends_the_loss_of_a_slot_that_was_given_up() {
-    let (mut mesh, [owner, follower, rest @ ..]) = five_nodes(true);
-    revoke(&mut mesh, owner);
-    run_without(&mut mesh, &[owner, follower], 6_000);
-    for node in rest {
-        mesh.inject(node, Event::AbandonValues);
-    }
-    mesh.run(6_000);
+    let (mut mesh, [owner, _, rest @ ..]) = values_given_up();
 
     run_without(&mut mesh, &[owner], 8_000);
     assert_eq!(connect(&mut mesh, rest[0]), Ok(1));
