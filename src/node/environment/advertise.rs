@@ -11,6 +11,8 @@ use orbweb_config::{Config, ConfigError, HostPort, Problem};
 
 mod networks;
 
+use networks::LocalNetwork;
+
 /// Documentation addresses (RFC 5737 and RFC 3849), which no node has. The route to them is the default route.
 const DEFAULT_ROUTE_PROBES: [SocketAddr; 2] = [
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9),
@@ -74,8 +76,7 @@ pub(super) struct AddressSelector<R = fn(SocketAddr) -> Option<IpAddr>> {
     bound: SocketAddr,
     families: AddressFamilies,
     seeds: Vec<ResolvedSeed>,
-    /// One address in each directly attached network.
-    local_networks: Vec<SocketAddr>,
+    local_networks: Vec<LocalNetwork>,
     /// Returns this machine's source address for a destination.
     route: R,
 }
@@ -149,17 +150,26 @@ impl<R: Fn(SocketAddr) -> Option<IpAddr>> AddressSelector<R> {
         }
         let has_remote_seed = seeds().any(|seed| !seed.ip().is_loopback());
         let has_unresolved_seed = self.seeds.iter().any(|seed| seed.addresses.is_empty());
-        let probes =
-            DEFAULT_ROUTE_PROBES.into_iter().filter(|_| has_unresolved_seed || !has_remote_seed);
-        let mut candidates = seeds().chain(probes).filter_map(source_for);
-        if let Some(ip) = candidates.find(|ip| !ip.is_loopback()) {
+        if let Some(ip) = seeds().filter_map(source_for).find(|ip| !ip.is_loopback()) {
             return Ok(ip);
+        }
+
+        // No seed shows the way. On a machine with a public address, the default route has that, and peers use the
+        // private network.
+        if has_unresolved_seed || !has_remote_seed {
+            let default = DEFAULT_ROUTE_PROBES.into_iter().find_map(source_for);
+            let shared = self.local_networks.iter().filter(|it| !it.is_bridge);
+            let attached = shared.filter_map(|it| source_for(it.address));
+            let private = default.into_iter().chain(attached).find(|ip| is_private(*ip));
+            if let Some(default) = default.filter(|ip| !ip.is_loopback()) {
+                return Ok(private.unwrap_or(default));
+            }
         }
         if has_remote_seed || has_unresolved_seed {
             return Err(AdvertiseError::NoRoute(self.bound));
         }
         // Remote nodes may join this one, even though it has no default route.
-        let mut local_networks = self.local_networks.iter().copied().filter_map(source_for);
+        let mut local_networks = self.local_networks.iter().filter_map(|it| source_for(it.address));
         Ok(match local_networks.find(|ip| !ip.is_loopback()) {
             Some(ip) => ip,
             None if self.families.v4 => Ipv4Addr::LOCALHOST.into(),
@@ -224,6 +234,13 @@ impl ResolvedSeed {
     }
 }
 
+fn is_private(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => ip.is_private(),
+        IpAddr::V6(ip) => ip.is_unique_local(),
+    }
+}
+
 /// Resolves a host name. Blocks until the DNS server responds.
 pub(super) fn resolve(host: &HostPort) -> Vec<SocketAddr> {
     let result = (host.host.as_str(), host.port).to_socket_addrs();
@@ -257,8 +274,8 @@ mod tests {
             if to.ip().is_loopback() {
                 return Some(to.ip());
             }
-            let mut own = own.iter().map(|ip| ip.parse::<IpAddr>().expect("an address"));
-            own.find(|ip| ip.is_ipv4() == to.is_ipv4())
+            let own = || own.iter().map(|ip| ip.parse::<IpAddr>().expect("an address"));
+            own().find(|ip| *ip == to.ip()).or(own().find(|ip| ip.is_ipv4() == to.is_ipv4()))
         }
     }
 
@@ -286,8 +303,10 @@ mod tests {
         };
         let (bound, seeds) =
             (listen.parse().expect("an address"), seeds.iter().map(seed).collect());
-        let local_networks =
-            own.iter().map(|ip| SocketAddr::new(ip.parse().expect("an address"), 9));
+        let local_networks = own.iter().map(|ip| LocalNetwork {
+            address: SocketAddr::new(ip.parse().expect("an address"), 9),
+            is_bridge: ip.starts_with("172.17."),
+        });
         let selector = AddressSelector {
             bound,
             families,
@@ -304,6 +323,14 @@ mod tests {
 
     const ANY4: Bound = Bound { listen: "0.0.0.0:7400", families: V4 };
     const ANY: Bound = Bound { listen: "[::]:7400", families: BOTH };
+
+    #[test]
+    fn a_node_without_seeds_prefers_a_private_network_to_its_public_address() {
+        let advertised = |own| advertised_address(ANY4, own, &[], None).expect("an address");
+        assert_eq!(advertised(&["203.0.113.5", "172.17.0.1", "10.0.0.1"]), "10.0.0.1:7400");
+        assert_eq!(advertised(&["203.0.113.5", "172.17.0.1"]), "203.0.113.5:7400");
+        assert_eq!(advertised(&["192.168.1.5", "10.0.0.1"]), "192.168.1.5:7400");
+    }
 
     #[test]
     fn a_node_advertises_the_source_address_of_the_route_to_its_seeds() {
@@ -379,7 +406,11 @@ mod tests {
                 bound,
                 families: V4,
                 seeds,
-                local_networks: local_networks.clone(),
+                local_networks: Vec::from_iter(
+                    local_networks
+                        .iter()
+                        .map(|address| LocalNetwork { address: *address, is_bridge: false }),
+                ),
                 route,
             };
             assert_eq!(selector.try_select(None), Ok(SocketAddr::new(advertised, 7400)));

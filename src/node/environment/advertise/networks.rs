@@ -7,20 +7,28 @@ use std::path::Path;
 /// Any port works, because nothing is sent.
 const PORT: u16 = 9;
 
-/// Returns one address in each network. Bridge networks come last: they serve containers, and other machines can't
-/// reach them.
-pub(super) fn local_networks() -> Vec<SocketAddr> {
+/// A directly attached network.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LocalNetwork {
+    /// Any address in it.
+    pub(super) address: SocketAddr,
+    /// A bridge serves containers, and other machines can't reach it.
+    pub(super) is_bridge: bool,
+}
+
+/// Returns the networks, with the bridges last.
+pub(super) fn local_networks() -> Vec<LocalNetwork> {
     let read = |path| read_to_string(path).unwrap_or_default();
     let (v4, v6) = (read("/proc/net/route"), read("/proc/net/if_inet6"));
-    let mut addresses: Vec<(&str, IpAddr)> = v4
-        .lines()
-        .filter_map(parse_route)
-        .chain(v6.lines().filter_map(parse_ipv6_address))
-        .collect();
-    addresses.sort_by_key(|(device, _)| {
-        Path::new("/sys/class/net").join(device).join("bridge").exists()
-    });
-    addresses.into_iter().map(|(_, ip)| SocketAddr::new(ip, PORT)).collect()
+    let addresses =
+        v4.lines().filter_map(parse_route).chain(v6.lines().filter_map(parse_ipv6_address));
+
+    let mut networks = Vec::from_iter(addresses.map(|(device, ip)| LocalNetwork {
+        address: SocketAddr::new(ip, PORT),
+        is_bridge: Path::new("/sys/class/net").join(device).join("bridge").exists(),
+    }));
+    networks.sort_by_key(|network| network.is_bridge);
+    networks
 }
 
 /// Parses a line of `/proc/net/route`. Returns the device and the first address of its network.
