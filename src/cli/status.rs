@@ -171,7 +171,7 @@ fn row(node: &NodeReport) -> [String; HEADER.len()] {
     [
         node.name.to_string(),
         node.incarnation.to_string().chars().take(8).collect(),
-        node.state.to_string(),
+        if node.witness { format!("{} (witness)", node.state) } else { node.state.to_string() },
         node.serving.to_string(),
         slots,
         node.slots_under_replicated.to_string(),

@@ -387,6 +387,11 @@ impl NodeContext for LocalNodeContext {
             zone: self.zone.clone(),
             impairment: me.and_then(|me| impairment(snapshot.as_deref(), me)),
             standby: cluster_state.view.is_standby(self.id.incarnation),
+            witness: cluster_state
+                .view
+                .members()
+                .iter()
+                .any(|it| it.id == self.id && it.weight == 0),
             slots_owned: status.slots_owned,
             slots_claiming: status.slots_claiming,
             copies: Some(status.replication.replication_factor),
@@ -395,7 +400,7 @@ impl NodeContext for LocalNodeContext {
             slots_unrepaired: status.replication.unrepaired(),
             slots_astray: status.replication.pending_handoff,
             missing_values: MissingSlots::from_missing(status.missing_values.clone()),
-            value_conflicts: (status.counters.values_merged > 0)
+            value_conflicts: (status.counters.values_merged + status.counters.value_conflicts > 0)
                 .then_some(status.counters.value_conflicts),
             changes_uncommitted: status.replication.uncommitted,
             links: links.len() as u32,

@@ -180,12 +180,13 @@ fn low_memory(node: &NodeReport) -> Option<Problem> {
 
 /// Reports a node in this `serving` state, in which it acknowledges with fewer replicas than configured.
 fn fewer_replicas(node: &NodeReport, serving: ServingState) -> Option<Problem> {
-    (node.serving == serving).then(|| {
-        Problem::brief(
-            format!("{} is {serving}: it acknowledges with fewer replicas", node.name),
-            "start more nodes",
-        )
-    })
+    let description = format!("{} is {serving}: it acknowledges with fewer replicas", node.name);
+    (node.serving == serving).then(|| Problem::brief(description, remedy_for_few_nodes(node)))
+}
+
+/// New nodes can't give a cluster its quorum back.
+fn remedy_for_few_nodes(node: &NodeReport) -> &'static str {
+    if node.serves_values() { "start more nodes" } else { "start the missing members" }
 }
 
 fn under_replicated(node: &NodeReport) -> Option<Problem> {
@@ -199,6 +200,9 @@ fn under_replicated(node: &NodeReport) -> Option<Problem> {
     // With enough nodes, the other slots only wait until their replica sets are registered.
     let repairing = if node.serving == ServingState::Full { count } else { node.slots_unrepaired };
     let (next, remedy) = match format_slots(repairing) {
+        None if !node.serves_values() => {
+            (remedy_for_few_nodes(node).to_owned(), remedy_for_few_nodes(node))
+        }
         None => {
             ("add nodes".to_owned(), "start more nodes: there are fewer than `copies` requires")
         }

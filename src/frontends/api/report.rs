@@ -27,6 +27,8 @@ object! {
     impairment: Option<String> = optional(Text, "Why it should own no slots: `stalls`, `disk`, `flaps` or `probation`.");
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     standby: bool = optional(Bool, "Whether it has given up its slots for that reason.");
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    witness: bool = optional(Bool, "Whether it only votes, and stores no data.");
     slots_owned: u32 = required(Unsigned, "Slots that it owns.");
     slots_claiming: u32 = required(Unsigned, "Slots that it is claiming.");
     // The lowest value that is configured on any node of the cluster.
@@ -129,6 +131,7 @@ impl NodeReport {
             zone: None,
             impairment: None,
             standby: false,
+            witness: false,
             slots_owned: 0,
             slots_claiming: 0,
             copies: None,

@@ -65,6 +65,7 @@ fn report() -> NodeReport {
         zone: None,
         impairment: None,
         standby: false,
+        witness: false,
         slots_owned: 16384,
         slots_claiming: 0,
         copies: None,

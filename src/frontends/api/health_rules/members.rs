@@ -27,6 +27,10 @@ pub(super) fn no_quorum(nodes: &[NodeReport]) -> Vec<Problem> {
             format!("the cluster {}", quorum.waits.as_deref().unwrap_or("has no quorum")),
             "start those nodes with their data; or if they are gone for good, run `orbweb recover`",
         ),
+        None if missing.len() == 1 => (
+            format!("there is no quorum without {}", MissingMember::join(&missing)),
+            "start it with its data; or if it is gone for good, run `orbweb recover`",
+        ),
         None => (
             format!("there is no quorum without {}", MissingMember::join(&missing)),
             "start them with their data; or if they are gone for good, run `orbweb recover`",
