@@ -21,10 +21,13 @@ impl ValueTable {
     /// Merges the complete table of another node, as an owner or a claimant does.
     pub fn merge_table(&mut self, other: Self, now: Millis) {
         if self.supersedes(&other) {
+            self.conflicts += self.count_unverifiable(&other);
             self.adopt_commits(&other);
             self.adopt_replies(&other, now);
         } else if other.supersedes(self) {
+            let conflicts = self.conflicts + other.count_unverifiable(self);
             self.replace_with(other);
+            self.conflicts = conflicts;
         } else {
             self.merge_differences(other, now);
         }
@@ -117,6 +120,20 @@ impl ValueTable {
         let is_outdated = history.has_forgotten(theirs) && !is_disabled(Rule::OldTableIsOutdated);
         self.epoch >= other.epoch && (is_outdated || history.covers(theirs))
             || is_later && history.covers_committed(theirs, other.committed)
+    }
+
+    /// If a superseded table is too old to compare: the number of its keys that this one lacks. Most likely they were
+    /// deleted since. But they may be writes that an operator has given up, so they count as conflicts.
+    fn count_unverifiable(&self, superseded: &Self) -> u64 {
+        let histories = self.history.as_ref().zip(superseded.history.as_ref());
+        if !histories.is_some_and(|(ours, theirs)| ours.has_forgotten(theirs)) {
+            return 0;
+        }
+
+        let is_lacking = |(key, theirs): &(&ValueKey, &LastChange)| {
+            self.last(key).is_none_or(|ours| ours.stamp < theirs.stamp)
+        };
+        superseded.live.iter().filter(is_lacking).count() as u64
     }
 
     /// Adopts the commit point of a table that this one supersedes.

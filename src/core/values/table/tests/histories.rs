@@ -198,6 +198,10 @@ fn a_crash_loop_loses_no_write_or_deletion_of_either_side() {
 #[test]
 fn a_table_that_is_too_old_to_compare_is_outdated() {
     assert_eq!(keys_after_merging(&initial_table(), &after_crash_loop(TOO_MANY_EPOCHS)), [2, 3]);
+
+    let mut outdated = initial_table();
+    outdated.merge_table(after_crash_loop(TOO_MANY_EPOCHS), NOW);
+    assert_eq!(outdated.take_conflicts(), 1, "the key that is gone is reported");
 }
 
 #[test]
