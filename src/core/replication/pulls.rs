@@ -189,12 +189,12 @@ impl<A: Replicated> Pulls<A> {
 
 // Parts.
 impl<A: Replicated> Pulls<A> {
-    /// Records that a part has arrived. It starts with data of the slot `first`.
+    /// Records that a part has arrived. It ends with data of the slot `last`.
     pub(crate) fn receive(
         &mut self,
         from: Incarnation,
         id: PartId,
-        first: Option<Slot>,
+        last: Option<Slot>,
         now: Millis,
     ) -> Arrival {
         let Some(open) = self.open.get_mut(&id.pull).filter(|open| open.from == from) else {
@@ -207,7 +207,7 @@ impl<A: Replicated> Pulls<A> {
         let has_gap = id.number > open.received + 1;
         open.received = id.number;
         open.completed +=
-            open.slots[open.completed..].iter().position(|slot| Some(*slot) == first).unwrap_or(0);
+            open.slots[open.completed..].iter().position(|slot| Some(*slot) == last).unwrap_or(0);
 
         // The sender serves pulls in this order, so the later ones are queued behind this one.
         let rank = rank_of(open.is_background, open.received, id.pull);

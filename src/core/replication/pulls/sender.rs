@@ -255,11 +255,20 @@ impl<A: Replicated> ServedPull<A> {
     /// Sends the next part, and returns its size.
     fn send_part(&mut self, slots: &Slots<A>, cx: &mut Context<'_, A>) -> usize {
         debug_assert!(!self.all_sent, "{:?} continues after its last part", self.id);
-        while self.parts.is_empty() && self.load_next_part(slots, cx.now).is_some() {}
 
-        // There is no part if this node has no data left for the last requested slots.
-        let (parts, bytes) =
-            self.parts.pop_front().map_or((Vec::new(), 0), |part| (vec![part.value], part.size));
+        // Small slots share a message, so that a pull takes no round trip for each. There is no part at all if this node
+        // has no data left for the last requested slots.
+        let mut parts = Vec::new();
+        let mut bytes = 0;
+        while bytes < SNAPSHOT_PART_BYTES {
+            while self.parts.is_empty() && self.load_next_part(slots, cx.now).is_some() {}
+            let fits =
+                |next: &mut Measured<_>| bytes == 0 || bytes + next.size <= SNAPSHOT_PART_BYTES;
+            let Some(next) = self.parts.pop_front_if(fits) else { break };
+            bytes += next.size + ENTRY_OVERHEAD_BYTES;
+            parts.push(next.value);
+        }
+
         self.sent += 1;
         self.unacknowledged.push_back(bytes);
         self.all_sent =
