@@ -15,7 +15,7 @@ impl Application for Server {
     fn on_owner(slot: &mut Owned<'_>, event: OwnerEvent<'_, Self>, cx: &mut Cx<'_>) {
         match event {
             OwnerEvent::Won { .. } => cx.out.won.push(slot.id),
-            OwnerEvent::Adopted { .. } => append_uncommitted(slot, cx),
+            OwnerEvent::Adopted => append_uncommitted(slot, cx),
             OwnerEvent::Committed { entry, .. } => complete(slot, entry, cx),
             OwnerEvent::Unblocked => serve_waiting(slot, cx),
 
@@ -41,7 +41,8 @@ impl Application for Server {
             }
 
             // These are for applications that keep state about other nodes, or that write a journal.
-            OwnerEvent::Announced { .. }
+            OwnerEvent::Reported(_)
+            | OwnerEvent::Announced { .. }
             | OwnerEvent::LateReport(..)
             | OwnerEvent::LatePromise(_)
             | OwnerEvent::Departed(_)

@@ -182,6 +182,20 @@ async def test_nodes_with_disks_start_again_in_any_order(fault: str) -> None:
         await ends_healthy(c[0])
 
 
+@pytest.mark.parametrize("dead", [0, 1, 2])
+async def test_any_two_disks_serve_after_all_nodes_were_stopped_one_after_the_other(dead: int) -> None:
+    async with with_values(3, disks=True) as c:
+        await ends_healthy(c[0])
+        for node in c:
+            node.terminate()
+            await asyncio.sleep(0.3)
+        assert [await node.exit_code() for node in c] == [0] * 3
+
+        rest = [node for node in c if node is not c[dead]]
+        await start(*rest)
+        assert await kept(rest[0]) == len(KEYS)
+
+
 async def test_two_nodes_serve_after_the_cluster_has_shrunk_to_one() -> None:
     async with with_values(3, *MAJORITY, disks=True) as c:
         await ends_healthy(c[0])

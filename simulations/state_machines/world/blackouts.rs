@@ -57,6 +57,8 @@ pub(super) struct Power {
     old_disk: Option<(usize, Disk)>,
     /// Whether a node came back after the others had continued without it. Publications may then be duplicated.
     pub(super) was_late: bool,
+    /// Whether a disk was destroyed while no other one was complete. Its slots then wait for an operator.
+    pub(super) needs_operator: bool,
     /// The intervals in which all nodes were down or waiting for each other. The last one may still be open.
     outages: Vec<Range<u64>>,
     epochs: EpochChecker,
@@ -181,6 +183,7 @@ impl World {
                 self.clients.unacknowledge_messages_since(synced_at);
                 self.clients.unacknowledge_values_since(synced_at);
                 self.observe_unsynced_loss();
+                self.power.needs_operator |= destroys_disk;
             }
             SyncPolicy::BeforeAcknowledgement => {
                 let complete_at = |node: &Node| self.disks.complete_at.get(&node.number).copied();

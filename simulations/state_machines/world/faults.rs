@@ -306,6 +306,9 @@ impl World {
         self.resume_all()?;
         self.block_some_nodes();
         self.restart_awaited_nodes();
+        if self.power.needs_operator {
+            self.recover_cluster()?;
+        }
         let members: Vec<MemberInfo> = self.true_members();
         for observer in self.nodes.keys().copied().collect::<Vec<_>>() {
             for member in &members {

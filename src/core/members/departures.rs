@@ -8,7 +8,7 @@ use crate::state::ClusterState;
 use orbweb_primitives::frames::FailedMember;
 use orbweb_primitives::ids::Incarnation;
 use orbweb_primitives::time::Millis;
-pub use outage::Outage;
+pub use outage::Outages;
 
 /// How long a failed node counts as one that may come back with unknown data.
 pub const REJOIN_WINDOW_MS: u64 = 5_000;
@@ -41,7 +41,7 @@ pub struct Departures {
     /// Requesters that weren't alive at the last scan.
     suspected: BTreeSet<Incarnation>,
     /// The members that may have all replicas of some slots.
-    pub outage: Outage,
+    pub outages: Outages,
 }
 
 /// Until when unreachable nodes may come back with data that a slot's new owner doesn't have.
@@ -75,7 +75,7 @@ impl Departures {
 
         let member = cluster.view.members().iter().find(|it| it.id.incarnation == node);
         if let Some(member) = member.filter(|it| it.weight > 0) {
-            self.outage.record_failure(member.id.name.clone(), now);
+            self.outages.record_failure(&member.id, cluster, now);
         }
     }
 
@@ -113,7 +113,7 @@ impl Departures {
         self.absent_since.retain(|node, _| !cluster.is_live(*node));
 
         let replicas = self.min_replicas(cluster.replication_factor(), now);
-        self.outage.update(&cluster.view, replicas, now);
+        self.outages.update(&cluster.view, replicas, now);
     }
 
     /// Whether this node saw another one depart and hasn't seen it since. Old departures are discarded only when the

@@ -27,7 +27,8 @@ pub trait Application: Replicated {
     );
     /// Handles an event that needs no slot's state.
     fn on_node(event: NodeEvent<'_, Self>, cx: &mut Context<'_, Self>);
-    /// Merges a part of a snapshot into a replica, in any role. `None` if it doesn't continue the earlier parts.
+    /// Merges a part of a snapshot into a replica. `None` if it doesn't continue the earlier parts. If that changes an
+    /// owner's replica, its role ends in the same step.
     fn merge(
         slot: &mut SlotState<Self>,
         part: IncomingPart<'_, Self>,
@@ -69,12 +70,11 @@ impl<A: Application> LocalClients<A> for () {}
 /// What happens to an owned slot.
 #[derive(Debug)]
 pub enum OwnerEvent<'a, A: Replicated> {
-    /// The replica has data that isn't in the log: the slot was just won, or a snapshot was merged. Append again what
-    /// isn't known to be committed. The `reports` are those of the claim, if this is its end.
-    Adopted {
-        /// They may prove that something is committed.
-        reports: &'a Reports<A>,
-    },
+    /// The claim ends, with these reports of its acceptors. They may prove that something is committed. This is the last
+    /// chance to change the replica in another way than through the log.
+    Reported(&'a Reports<A>),
+    /// The log is open. Append again what isn't known to be committed.
+    Adopted,
     /// The slot is won.
     Won {
         /// What the acceptors have reported.

@@ -40,6 +40,10 @@
 //!
 //! `schedule.rs` delays a claim until the view is stable, and backs off after a lost one.
 //!
+//! From then on, the data changes only through the owner's log. A node that had no part in the claim may turn up with
+//! another replica, as when a partition heals. The owner pulls that. If it adds nothing, the owner goes on. Otherwise the
+//! slot has *diverged*: the owner steps down before it serves another request, and claims the slot again.
+//!
 //! # Committing a change
 //!
 //! The owner applies a change to its data, and appends it to the log (`log.rs`). The followers store it, and acknowledge
@@ -49,7 +53,7 @@
 //! | --- | --- | --- |
 //! | committed when | any nodes store it, as many as the replication factor | all nodes of the slot's *replica set* store it |
 //! | when a follower fails | a *substitute* takes its place at once | writes wait until a new set is registered |
-//! | the next owner | merges what it finds, now or later | waits until it provably has every commit |
+//! | the next owner | merges what it finds, and claims again if it finds more | waits until it provably has every commit |
 //! | after a partition | both sides may have written | only the side with the quorum has |
 //!
 //! While the view has two zones, both rules need a replica in each. A log is short: it keeps a change only until the

@@ -5,6 +5,8 @@ orbweb_primitives::rules! {
     ReturnAfterCopy = "return-after-copy",
     /// A leaving owner doesn't register a smaller replica set.
     LeaverKeepsReplicas = "leaver-keeps-replicas",
+    /// An owner chooses no replica set while too few nodes stay to register it.
+    SetNeedsMajority = "set-needs-majority",
     /// An owner stops holding a slot for a follower whose pulls keep failing.
     LimitHandoverPulls = "limit-handover-pulls",
     /// A node refuses to promise an epoch if it has promised a higher one.
@@ -13,6 +15,8 @@ orbweb_primitives::rules! {
     ClaimAgain = "claim-again",
     /// A claimant pulls the data of other replicas before it serves.
     PullBeforeServing = "pull-before-serving",
+    /// An owner that finds data which it lacks steps down, and claims the slot again.
+    ClaimAfterDivergence = "claim-after-divergence",
     /// A leaving node stays until its data is replicated to other nodes.
     StayUntilReplicated = "stay-until-replicated",
     /// A node sends changes or snapshots again only when a probe shows that they aren't in transit.

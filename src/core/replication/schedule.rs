@@ -10,7 +10,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::backoff::Backoff;
 use crate::mutant::{Rule, is_disabled};
-use crate::timeouts::{BACKOFF_RESET_MS, CLAIM_BACKOFF_MS, CLAIM_BACKOFF_MS_MAX};
+use crate::timeouts::{BACKOFF_RESET_MS, CLAIM_BACKOFF_MS, CLAIM_BACKOFF_MS_MAX, RELEASED_MS_MAX};
 use debounce::Debounce;
 use orbweb_members::state::ClusterState;
 use orbweb_primitives::ids::{Epoch, Incarnation, Slot};
@@ -25,6 +25,8 @@ pub(crate) struct ClaimSchedule {
     backoffs: BTreeMap<Slot, ClaimBackoff>,
     view_debounce: Debounce,
     preemptors: Preemptors,
+    /// The slots in which this node has stepped down without a successor, with the epoch and the time of that.
+    released: BTreeMap<Slot, (Epoch, Millis)>,
     rng: StdRng,
 }
 
@@ -52,6 +54,7 @@ impl ClaimSchedule {
             backoffs: BTreeMap::new(),
             view_debounce: Debounce::default(),
             preemptors: Preemptors::default(),
+            released: BTreeMap::new(),
             rng: StdRng::seed_from_u64(seed),
         }
     }
@@ -86,6 +89,10 @@ impl ClaimSchedule {
         now: Millis,
     ) -> bool {
         let is_view_ready = match promised {
+            // No node serves the slot. Two wins of it are told apart by their times.
+            _ if let Some(released_at) = self.released_at(slot, promised) => {
+                return waits.stable_at.is_none() && now > released_at;
+            }
             Epoch::NONE => waits.stable_at.is_none(),
             _ if self.preemptors.defers_to(promised.owner, now) => false,
             _ => waits.settled_at.is_none() || !cluster.is_live(promised.owner),
@@ -97,8 +104,9 @@ impl ClaimSchedule {
     pub(crate) fn finish_round(&mut self, waits: Waits, others: &[Millis], now: Millis) {
         self.backoffs.retain(|_, backoff| now < backoff.until + BACKOFF_RESET_MS);
 
-        let ends =
-            self.backoffs.values().map(|backoff| backoff.until).chain(others.iter().copied());
+        let released = self.released.values().flat_map(|(_, at)| [*at + 1, *at + RELEASED_MS_MAX]);
+        let backoffs = self.backoffs.values().map(|backoff| backoff.until);
+        let ends = backoffs.chain(released).chain(others.iter().copied());
         let shared = [waits.stable_at, waits.settled_at, waits.reclaim_at].into_iter().flatten();
         self.due = ends.filter(|until| *until > now).chain(shared).min();
     }
@@ -124,6 +132,22 @@ impl ClaimSchedule {
 
         let until = backoff.until;
         self.wake_at(until);
+    }
+
+    /// Records that this node has stepped down in a slot without a successor.
+    pub(crate) fn record_release(&mut self, slot: Slot, epoch: Epoch, now: Millis) {
+        self.released.insert(slot, (epoch, now));
+        self.wake_at(now);
+    }
+
+    /// Whether a released slot has waited so long that this node claims it, even if the view says otherwise.
+    pub(crate) fn is_overdue(&self, slot: Slot, promised: Epoch, now: Millis) -> bool {
+        self.released_at(slot, promised).is_some_and(|at| now.since(at) >= RELEASED_MS_MAX)
+    }
+
+    /// When this node released a slot, if no node has claimed it since.
+    fn released_at(&self, slot: Slot, promised: Epoch) -> Option<Millis> {
+        self.released.get(&slot).filter(|(epoch, _)| *epoch == promised).map(|(_, at)| *at)
     }
 
     /// Ends the backoff of a slot, if it has one.

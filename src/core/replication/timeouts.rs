@@ -61,6 +61,9 @@ pub(crate) const BACKOFF_RESET_MS: u64 = 20_000;
 /// The delay before this node reclaims a slot that it lost to a live claimant, if its own view still makes it the
 /// preferred owner. By then, it should have the claimant's view.
 pub(crate) const RECLAIM_DELAY_MS: u64 = 500;
+/// A slot that its owner has released waits at most this long for a stable view, or for its preferred owner. That is
+/// less than a failover takes.
+pub(crate) const RELEASED_MS_MAX: u64 = 1_000;
 /// A slot that is lost within this time after it was won isn't reclaimed at once.
 pub(crate) const EARLY_LOSS_MS: u64 = 10_000;
 

@@ -112,6 +112,7 @@ impl Ownership {
 
         self.scan.tick(&mut self.replication.slots, &mut self.node.context(now, out));
         self.remove_due_values(now, out);
+        self.give_up_beginnings(now, out);
         self.fire_offline_timers(now, out);
         self.recheck_connections(now, out);
         self.dispatch_webhooks(now, out);

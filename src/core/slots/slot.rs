@@ -18,6 +18,7 @@ mod follower;
 pub(crate) mod headroom;
 pub mod journal;
 pub mod memory;
+mod missing_streams;
 pub(crate) mod node_state;
 mod outcomes;
 pub mod output;

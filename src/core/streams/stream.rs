@@ -3,6 +3,7 @@
 //!
 //! A *branch* is one sequence of a channel's publications, and each publication has a position on it. If several owners
 //! append to the channel during a network partition, their branches diverge.
+mod continuation;
 mod entry;
 mod forks;
 mod merge;
@@ -155,9 +156,10 @@ impl Stream {
         position_in(&self.epoch_history, offset).unwrap_or_else(|| self.position())
     }
 
-    /// Positions to include in fingerprints. Streams with different forks yield different lists.
+    /// Positions to include in fingerprints. Streams with different forks yield different lists, and so does a
+    /// continuation.
     pub fn fork_positions(&self) -> impl Iterator<Item = Position> {
-        self.forks.fingerprint_positions()
+        self.forks.fingerprint_positions().chain(self.continued_position())
     }
 
     /// The offset just after each gap. Ignore a 0: clients needn't know about that gap. A client before a gap can
@@ -397,8 +399,8 @@ impl MemorySize for Box<Stream> {
 
 /// The position of an offset on a branch with this epoch history.
 fn position_in(epoch_history: &[EpochStart], offset: u64) -> Option<Position> {
-    let start =
-        epoch_history.iter().rev().find(|start| start.first <= offset).or(epoch_history.first());
+    let oldest = || epoch_history.iter().find(|start| !continuation::is_unknown(start.epoch));
+    let start = epoch_history.iter().rev().find(|start| start.first <= offset).or_else(oldest);
     start.map(|start| Position { epoch: start.epoch, offset })
 }
 

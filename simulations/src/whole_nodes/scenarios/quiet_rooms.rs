@@ -4,6 +4,7 @@
 //! I9: no phone gets a message again. I23: none is taken out of a room, unless the backend does that meanwhile.
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -24,7 +25,9 @@ use crate::whole_nodes::{Cluster, STABLE_AFTER};
 
 const USER: &str = "commuter";
 /// With so many, some room has the same replicas as the user's record.
-const ROOMS: usize = 24;
+const ROOMS: usize = 48;
+/// These rooms get a message during the outage.
+const BUSY_ROOMS: Range<usize> = 24..ROOMS;
 /// The backend takes the user out of this room during the outage.
 const CLOSED_ROOM: usize = 0;
 /// The time for a delivery, or for the repair of one.
@@ -48,7 +51,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     for room in 0..ROOMS {
         call(cluster, node, "subscribe", json!({ "user": USER, "channel": channel(room) })).await?;
     }
-    publish_to_all(cluster, node, 1).await?;
+    publish(cluster, node, 0..ROOMS, 1).await?;
 
     let loses_power = cluster.setup.data_dir.is_some();
     match loses_power {
@@ -58,13 +61,14 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     sleep(Duration::from_millis(cluster.rng.random_range(8_000..=25_000))).await;
     let closed = json!({ "user": USER, "channel": channel(CLOSED_ROOM) });
     call(cluster, node, "unsubscribe", closed).await?;
+    publish(cluster, node, BUSY_ROOMS, 2).await?;
 
     cluster.heal();
     for node in away.into_iter().filter(|_| loses_power) {
         cluster.start_node(node, true).await?;
     }
     cluster.quiesce().await?;
-    publish_to_all(cluster, node, 2).await?;
+    publish(cluster, node, 0..ROOMS, 3).await?;
     check(&rooms.borrow())
 }
 
@@ -97,8 +101,13 @@ async fn connect_phone(cluster: &Cluster, node: usize) -> anyhow::Result<Rooms> 
     Ok(rooms)
 }
 
-async fn publish_to_all(cluster: &Cluster, node: usize, number: u64) -> anyhow::Result<()> {
-    let channels = Vec::from_iter((0..ROOMS).map(channel));
+async fn publish(
+    cluster: &Cluster,
+    node: usize,
+    rooms: Range<usize>,
+    number: u64,
+) -> anyhow::Result<()> {
+    let channels = Vec::from_iter(rooms.map(channel));
     call(cluster, node, "broadcast", json!({ "channels": channels, "data": number })).await?;
     sleep(SETTLE_TIME).await;
     Ok(())
@@ -122,7 +131,11 @@ fn check(rooms: &BTreeMap<String, Room>) -> anyhow::Result<()> {
     for number in 0..ROOMS {
         let name = channel(number);
         let room = rooms.get(&name).with_context(|| format!("I23: the phone isn't in {name}"))?;
-        let expected: (&[u64], _) = if number == CLOSED_ROOM { (&[1], 1) } else { (&[1, 2], 0) };
+        let expected: (&[u64], _) = match number {
+            CLOSED_ROOM => (&[1], 1),
+            _ if BUSY_ROOMS.contains(&number) => (&[1, 2, 3], 0),
+            _ => (&[1, 3], 0),
+        };
         ensure!(
             (&room.messages[..], room.unsubscribes) == expected,
             "I23: the phone's {name} ends as {room:?}"

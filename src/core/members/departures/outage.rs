@@ -1,104 +1,146 @@
-//! An *outage*: as many members have failed at once as a slot has replicas. Until they return, a slot that has changed its
-//! owner since may lack streams and records that only they have. Those are unknown, not empty.
-use std::collections::{BTreeMap, BTreeSet};
+//! An *outage*: all replicas of some slots have failed at once. Until one of them returns, such a slot may lack streams and
+//! records that only they have. Those are unknown, not empty.
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::{DEPARTURE_TTL_MS, REJOIN_WINDOW_MS};
+use crate::state::ClusterState;
 use crate::view::View;
-use orbweb_primitives::ids::NodeName;
+use orbweb_primitives::ids::{Incarnation, NodeId, NodeName, Slot};
 use orbweb_primitives::time::Millis;
 
 /// After a day, the missing members count as gone for good.
 const OUTAGE_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
+/// The maximum number of outages that are remembered. A partition of the largest cluster causes fewer.
+const OUTAGES_MAX: usize = 1_024;
 
-/// The current or the last outage, as one node has seen it.
+/// The outages that one node has seen.
 #[derive(Debug, Default)]
-pub struct Outage {
-    /// The members that have just failed, and when.
-    recent_failures: BTreeMap<NodeName, Millis>,
-    /// The members of the outage that haven't returned.
-    missing: BTreeSet<NodeName>,
-    started_at: Millis,
-    ends_at: Millis,
+pub struct Outages {
+    /// Each failure may be the first of one. The oldest comes first.
+    outages: Vec<Outage>,
+    /// The smallest number of replicas that a slot may have.
+    replicas: usize,
 }
 
-impl Outage {
-    pub(super) fn record_failure(&mut self, member: NodeName, now: Millis) {
-        self.recent_failures.insert(member, now);
+/// A failure, and those that have followed before the slots had new replicas.
+#[derive(Debug)]
+struct Outage {
+    /// Where the replicas were before the first failure.
+    before: ClusterState,
+    started_at: Millis,
+    missing: BTreeMap<Incarnation, MissingMember>,
+}
+
+#[derive(Clone, Debug)]
+struct MissingMember {
+    name: NodeName,
+    /// Until when its data may be missing from the owners.
+    until: Millis,
+}
+
+impl Outages {
+    /// Records the failure of a member. `before` is the last state that had it.
+    pub(super) fn record_failure(&mut self, member: &NodeId, before: &ClusterState, now: Millis) {
+        let is_known =
+            |it: &Outage| it.is_open(now) && Arc::ptr_eq(&it.before.placement, &before.placement);
+        if !self.outages.last().is_some_and(is_known) && self.outages.len() < OUTAGES_MAX {
+            let before = before.clone();
+            self.outages.push(Outage { before, started_at: now, missing: BTreeMap::new() });
+        }
+
+        let missing = MissingMember { name: member.name.clone(), until: now + OUTAGE_MS_MAX };
+        for outage in self.outages.iter_mut().filter(|it| it.is_open(now)) {
+            outage.missing.insert(member.incarnation, missing.clone());
+        }
     }
 
     /// Applies a new view. `replicas` is the smallest number that a slot may have.
     pub(super) fn update(&mut self, view: &View, replicas: usize, now: Millis) {
-        let is_missing = |name: &NodeName| view.members().iter().all(|it| it.id.name != *name);
-        self.recent_failures
-            .retain(|name, at| now.since(*at) < REJOIN_WINDOW_MS && is_missing(name));
+        self.replicas = replicas.max(1);
+        for outage in &mut self.outages {
+            outage.missing.retain(|_, member| now < member.until);
 
-        if self.recent_failures.len() >= replicas.max(1) {
-            if now >= self.ends_at {
-                self.started_at = self.recent_failures.values().copied().min().unwrap_or(now);
-                self.missing.clear();
+            // The owners need a moment to pull the data of a member that returns.
+            for member in outage.missing.values_mut() {
+                if view.members().iter().any(|it| it.id.name == member.name) {
+                    member.until = member.until.min(now + DEPARTURE_TTL_MS);
+                }
             }
-            self.missing.extend(self.recent_failures.keys().cloned());
-            self.ends_at = now + OUTAGE_MS_MAX;
         }
-
-        // The owners need a moment to pull the data of the last one that returns.
-        self.missing.retain(is_missing);
-        if self.missing.is_empty() {
-            self.ends_at = self.ends_at.min(now + DEPARTURE_TTL_MS);
-        }
+        self.outages.retain(|it| it.is_open(now) || it.missing.len() >= self.replicas);
     }
 
-    /// Ends the outage, because an operator has given up the missing members.
+    /// Ends all outages, because an operator has given up the missing members.
     pub fn abandon(&mut self) {
-        *self = Self::default();
+        self.outages.clear();
     }
 
-    /// Whether a slot that was won at this time may still lack data.
-    pub fn affects(&self, won_at: Millis, now: Millis) -> bool {
-        won_at >= self.started_at && now < self.ends_at
+    /// Whether a slot may still lack data, because all of its replicas are missing.
+    pub fn affect(&self, slot: Slot, now: Millis) -> bool {
+        self.outages.iter().any(|outage| {
+            let is_missing = |node| outage.missing.get(&node).is_some_and(|it| now < it.until);
+            let has_all = self.replicas >= outage.before.replication_factor();
+            let replicas = if has_all { usize::MAX } else { self.replicas };
+            outage.before.designated_replicas(slot).take(replicas).all(is_missing)
+        })
+    }
+}
+
+impl Outage {
+    /// Whether a failure at this time still belongs to it.
+    fn is_open(&self, now: Millis) -> bool {
+        now.since(self.started_at) < REJOIN_WINDOW_MS
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::placement::Placement;
     use crate::view::Member;
-    use orbweb_primitives::ids::{Incarnation, NodeId};
 
-    fn name(node: u128) -> NodeName {
-        format!("n{node}").parse().unwrap()
+    const SLOTS: u16 = 64;
+
+    fn id(node: u128) -> NodeId {
+        NodeId { name: format!("n{node}").parse().unwrap(), incarnation: Incarnation(node) }
     }
 
-    fn view(nodes: &[u128]) -> View {
-        let id = |node| NodeId { name: name(node), incarnation: Incarnation(node) };
-        View::new(nodes.iter().map(|node| Member { id: id(*node), weight: 1 }))
+    fn state(nodes: &[u128]) -> ClusterState {
+        let view = View::new(nodes.iter().map(|node| Member { id: id(*node), weight: 1 }));
+        let placement = Arc::new(Placement::compute(&view, SLOTS));
+        ClusterState { view, placement, copies: 2, ..ClusterState::default() }
     }
 
     /// Two of three nodes fail, the second one after this time.
-    fn after_two_failures(interval_ms: u64) -> Outage {
-        let mut outage = Outage::default();
-        for (node, rest, at) in [(3, &[1, 2][..], 1_000), (2, &[1], 1_000 + interval_ms)] {
-            outage.record_failure(name(node), Millis(at));
-            outage.update(&view(rest), 2, Millis(at));
+    fn after_two_failures(interval_ms: u64) -> Outages {
+        let mut outages = Outages::default();
+        for (nodes, at) in [(&[3, 2, 1][..], 1_000), (&[2, 1], 1_000 + interval_ms)] {
+            outages.record_failure(&id(nodes[0]), &state(nodes), Millis(at));
+            outages.update(&state(&nodes[1..]).view, 2, Millis(at));
         }
-        outage
+        outages
+    }
+
+    fn affected(outages: &Outages, now: Millis) -> Vec<Slot> {
+        (0..SLOTS).map(Slot).filter(|slot| outages.affect(*slot, now)).collect()
     }
 
     #[test]
     fn failures_with_time_for_a_repair_between_them_are_no_outage() {
-        assert!(!after_two_failures(REJOIN_WINDOW_MS).affects(Millis(7_000), Millis(7_000)));
+        assert_eq!(affected(&after_two_failures(REJOIN_WINDOW_MS), Millis(7_000)), []);
     }
 
     #[test]
-    fn an_outage_affects_later_owners_until_all_its_members_have_returned() {
-        let (mut outage, later) = (after_two_failures(300), Millis(3_600_000));
-        assert!(!outage.affects(Millis(999), later));
+    fn an_outage_affects_the_slots_without_a_replica_until_one_has_returned() {
+        let (mut outages, later) = (after_two_failures(300), Millis(3_600_000));
+        let before = state(&[1, 2, 3]).placement;
+        let is_elsewhere = |slot: &Slot| before.preference_list(*slot).take(2).all(|it| it.0 != 1);
+        let elsewhere = Vec::from_iter((0..SLOTS).map(Slot).filter(is_elsewhere));
+        assert!(!elsewhere.is_empty());
 
-        outage.update(&view(&[1, 2]), 2, later);
-        assert!(outage.affects(Millis(1_000), later + DEPARTURE_TTL_MS));
-
-        outage.update(&view(&[1, 2, 3]), 2, later);
-        assert!(outage.affects(later, later + 1));
-        assert!(!outage.affects(later, later + DEPARTURE_TTL_MS));
+        outages.update(&state(&[1, 2]).view, 2, later);
+        assert_eq!(affected(&outages, later), elsewhere);
+        assert_eq!(affected(&outages, later + DEPARTURE_TTL_MS), []);
     }
 }

@@ -192,15 +192,7 @@ mod tests {
         let record = |archive| {
             let history = VersionVector { archive, ..VersionVector::default() };
             let committed = Stamp { epoch: Epoch::NONE, index: 0 };
-            let mut snapshot = SlotSnapshot {
-                slot: Slot(1),
-                applied: vec![],
-                streams: vec![],
-                detached: vec![],
-                keys: vec![],
-                users: vec![],
-                extensions: None,
-            };
+            let mut snapshot = SlotSnapshot::empty(Slot(1));
             snapshot.extensions_mut().table_part =
                 Some(TablePart::Last(TableVersion { history, committed }));
             Record::MergedSnapshot { snapshot, from_owner: true }

@@ -34,6 +34,19 @@ pub struct SlotSnapshot {
 }
 
 impl SlotSnapshot {
+    /// A snapshot without data.
+    pub fn empty(slot: Slot) -> Self {
+        Self {
+            slot,
+            applied: Vec::new(),
+            streams: Vec::new(),
+            detached: Vec::new(),
+            keys: Vec::new(),
+            users: Vec::new(),
+            extensions: None,
+        }
+    }
+
     /// The extensions, created if there are none yet.
     pub fn extensions_mut(&mut self) -> &mut SnapshotExtensions {
         self.extensions.get_or_insert_default()

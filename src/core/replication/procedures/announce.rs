@@ -84,7 +84,7 @@ impl<A: Application> Replication<A> {
         }
 
         // Both nodes own these slots, because they didn't see each other. The other node has the lower epoch: it steps
-        // down when it gets this announcement, and this node pulls its data.
+        // down when it gets this announcement. The pull shows which slots have diverged, and must be claimed again.
         if !conflicting.is_empty() {
             self.announce(Lane::Control, &[from], conflicting.iter().copied(), cx);
             self.pulls.start_background(from, conflicting.into_iter(), Vec::new(), &self.slots, cx);

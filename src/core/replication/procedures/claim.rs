@@ -19,7 +19,8 @@ const PULL_ENTRIES_MAX: usize = 10_000;
 
 // Starting.
 impl<A: Application> Replication<A> {
-    /// Claims the slots whose preferred owner is this node, unless something makes them wait.
+    /// Claims the slots whose preferred owner is this node, unless something makes them wait. Also claims those that
+    /// this node has released, if their preferred owner is late.
     pub(super) fn claim_due_slots(&mut self, cx: &mut Context<'_, A>) {
         let (now, node) = (cx.now, &*cx.node);
 
@@ -30,9 +31,11 @@ impl<A: Application> Replication<A> {
         let Some(waits) = self.schedule.start_round(&node.cluster, now) else { return };
 
         let wanted = self.slots.iter().filter(|slot| {
-            slot.may_claim()
-                && node.is_preferred_owner(slot.id)
-                && self.schedule.allows(slot.id, slot.promised(), waits, &node.cluster, now)
+            let is_due = node.is_preferred_owner(slot.id)
+                && self.schedule.allows(slot.id, slot.promised(), waits, &node.cluster, now);
+            let is_overdue = self.schedule.is_overdue(slot.id, slot.promised(), now)
+                && node.cluster.view.contains(node.me);
+            slot.may_claim() && (is_due || is_overdue)
         });
         let (held, due): (BTreeSet<Slot>, BTreeSet<Slot>) = wanted
             .map(|slot| slot.id)

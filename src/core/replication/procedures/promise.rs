@@ -118,10 +118,15 @@ impl<A: Application> Replication<A> {
             self.slots[*slot].log().is_some_and(|log| log.first_registered_change(0).is_some())
         };
         for slot in Vec::from_iter(pending.unacked.iter().filter(is_blocked)) {
-            let (owner, app) = self.slots.release(slot);
-            report_loss(slot, owner, app, None, cx);
-            self.schedule.wake_at(cx.now);
+            self.release(slot, cx);
         }
+    }
+
+    /// Steps down in an owned slot without a promise to another node. The slot is claimed again soon.
+    pub(super) fn release(&mut self, slot: Slot, cx: &mut Context<'_, A>) {
+        let (owner, app) = self.slots.release(slot);
+        report_loss(slot, owner, app, None, cx);
+        self.schedule.record_release(slot, self.slots.promised(slot), cx.now);
     }
 
     /// Handles `Message::Fenced`: steps down in the slots that another node has promised to a higher epoch.

@@ -1,6 +1,7 @@
 //! The messages of pulls, and what a merged part means for its slot. `pulls.rs` of the crate has their state.
 use crate::application::{Application, IncomingPart};
 use crate::message::{ForSlot, Message};
+use crate::mutant::{Rule, is_disabled};
 use crate::node::Context;
 use crate::pulls::{Arrival, NO_CLAIM, PartId, PullId};
 use crate::replication::Replication;
@@ -14,7 +15,7 @@ pub(super) struct PulledPart<P> {
     pub id: PartId,
     /// 0 if no claim waits for the pull.
     pub claim: u64,
-    /// At most one.
+    /// Several small slots may share one message.
     pub parts: Vec<ForSlot<P>>,
     /// Whether it ends the pull.
     pub last: bool,
@@ -76,7 +77,7 @@ impl<A: Application> Replication<A> {
 
         // This counts even for a pull that was dropped: the snapshots that a claim waits for may come after its parts.
         self.claims.record_transfer(from, cx.now);
-        match self.pulls.receive(from, id, parts.first().map(|part| part.slot), cx.now) {
+        match self.pulls.receive(from, id, parts.last().map(|part| part.slot), cx.now) {
             Arrival::Duplicate => return,
             Arrival::Refused => return self.pulls.cancel(from, pull, cx),
             Arrival::Next => cx.node.counters.snapshot_parts_pulled += 1,
@@ -136,11 +137,11 @@ impl<A: Application> Replication<A> {
 
         // This comes before any failure, because what was applied won't be new in the next pull.
         if merged.has_changed {
-            let state = &mut self.slots[slot];
-            match state.owned() {
-                Some(mut owned) => owned.handle_merged_data(cx),
-                None => state.record_source(from, had_data, cx.now, cx.node),
+            // An owner's data changes only through its log, which is all that its followers and subscribers get.
+            if self.slots.owns(slot) && !is_disabled(Rule::ClaimAfterDivergence) {
+                self.release(slot, cx);
             }
+            self.slots[slot].record_source(from, had_data, cx.now, cx.node);
         }
 
         // The other slots of a follower's pull needn't wait. The owner asks again after it has merged this replica. Any

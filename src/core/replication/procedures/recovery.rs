@@ -79,7 +79,7 @@ impl<A: Application> Replication<A> {
             self.decide_recovery(number, true, now, node);
         }
         node.pending.to_reconcile.extend(std::mem::take(&mut node.abandoned).into_keys());
-        node.departures.outage.abandon();
+        node.departures.outages.abandon();
     }
 
     /// The slots whose latest registered data is on missing nodes.

@@ -26,6 +26,7 @@ impl<A: Application> OwnedSlot<'_, A> {
         unreported: &[Incarnation],
         cx: &mut Context<'_, A>,
     ) {
+        self.notify(OwnerEvent::Reported(&reports), cx);
         let has_data = self.replica.has_data();
         if has_data {
             self.open_log(false, cx);
@@ -33,7 +34,7 @@ impl<A: Application> OwnedSlot<'_, A> {
 
         // The previous owner may have acknowledged what isn't known to be committed here, so it must not be dropped. But
         // it may be on this node alone, so it must not be served either, until this owner has committed it again.
-        self.notify(OwnerEvent::Adopted { reports: &reports }, cx);
+        self.notify(OwnerEvent::Adopted, cx);
         if has_data {
             self.log_mut().mark_inherited();
         }
@@ -41,18 +42,19 @@ impl<A: Application> OwnedSlot<'_, A> {
         self.notify(OwnerEvent::Won { reports, unreported }, cx);
     }
 
-    /// Handles data that was added outside the log. No follower has it, so all of them need new snapshots.
-    pub(crate) fn handle_merged_data(&mut self, cx: &mut Context<'_, A>) {
+    /// Marks the registered data as continued without its last replicas. That precedes its first change under this owner.
+    /// No follower has the mark, so all of them need new snapshots.
+    pub(crate) fn mark_unclean_failover(&mut self, cx: &mut Context<'_, A>) {
+        self.notify(OwnerEvent::UncleanFailover, cx);
         if let Some(log) = self.owner.log_mut() {
             log.renew_snapshot_ids();
             self.wait_for_disk(cx);
-        } else if self.replica.has_data() {
+        } else {
             self.open_log(false, cx);
         }
 
         cx.node.pending.needs_snapshot.insert(self.id);
         cx.node.pending.to_reconcile.insert(self.id);
-        self.notify(OwnerEvent::Adopted { reports: &Vec::new() }, cx);
     }
 }
 

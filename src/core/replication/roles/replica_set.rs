@@ -29,8 +29,7 @@ impl<A: Application> OwnedSlot<'_, A> {
         match self.replica.registered().taken_over_in {
             Some(epoch) if epoch == self.epoch => return,
             Some(_) if self.owner.set.is_unclean() && !is_disabled(Rule::MarkUncleanFailover) => {
-                self.notify(OwnerEvent::UncleanFailover, cx);
-                self.handle_merged_data(cx);
+                self.mark_unclean_failover(cx);
             }
             Some(_) => {}
             None => self.owner.set.record_creation(),

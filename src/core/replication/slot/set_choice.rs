@@ -60,6 +60,11 @@ impl<A: Replicated> OwnedSlot<'_, A> {
             return Choice::Keep;
         }
 
+        // The leaving nodes would store a set that can't be registered, and wait for its replicas after a restart.
+        if !cluster.is_majority(|_| true) && !is_disabled(Rule::SetNeedsMajority) {
+            return Choice::Wait;
+        }
+
         let followers =
             self.owner.log().into_iter().flat_map(Log::followers).map(|(follower, _)| follower);
         let others = followers.filter(|follower| !targets.contains(follower));

@@ -205,9 +205,11 @@ impl SlotData {
         positions.collect()
     }
 
-    /// The positions that a pull lists for each stream: the ends of earlier epochs, and then the last position.
+    /// The positions that a pull lists for each stream: the ends of earlier epochs, and then the last position. A
+    /// continuation lists none, because it lacks what precedes them.
     pub fn known_positions(&self) -> Vec<LastPosition> {
-        let positions = self.streams.iter().flat_map(|(channel, stream)| {
+        let complete = self.streams.iter().filter(|(_, stream)| !stream.is_continuation());
+        let positions = complete.flat_map(|(channel, stream)| {
             let ends =
                 stream.earlier_epoch_ends().filter(|_| !is_disabled(Rule::ListEarlierEpochs));
             let positions = ends.chain([stream.position()]);

@@ -64,6 +64,17 @@ impl Ownership {
         }
     }
 
+    /// Gives up the beginnings of streams that no missing node will bring back.
+    pub(super) fn give_up_beginnings(&mut self, now: Millis, out: &mut Output) {
+        let mut slots = std::mem::take(&mut self.node.app.pending.with_continuations);
+        let cx = &mut self.node.context(now, out);
+        slots.retain(|slot| {
+            let owned = OwnedSlot::of(&mut self.replication.slots, *slot);
+            owned.is_some_and(|mut it| !it.give_up_beginnings(cx))
+        });
+        cx.node.app.pending.with_continuations = slots;
+    }
+
     /// Removes dead requesters that are still subscribed. A late frame can add a dead requester to the subscribers again.
     pub(super) fn sweep_subscribers(&mut self, now: Millis, out: &mut Output) {
         let NodeState { me, departures, cluster, app, .. } = &mut self.node;

@@ -29,7 +29,8 @@ impl Application for Shared {
             replica: slot.replica,
         };
         match event {
-            OwnerEvent::Adopted { reports } => slot.adopt_data(reports, cx),
+            OwnerEvent::Reported(reports) => slot.apply_reports(reports, cx),
+            OwnerEvent::Adopted => slot.adopt_data(cx),
             OwnerEvent::Won { reports, unreported } => {
                 slot.start_ownership(reports, unreported, cx)
             }

@@ -1,7 +1,6 @@
 //! Writes the replication log of an owned slot: new changes, and those that aren't known to be committed.
 use super::node_state::SlotContext;
 use super::owned::OwnedSlot;
-use super::takeover::RequesterInterest;
 use super::waiters::Waiters;
 use crate::data::slot_data::NewPublication;
 use orbweb_protocol::channel::Channel;
@@ -97,15 +96,8 @@ impl OwnedSlot<'_> {
         self.append_to_log(Change::Publish { channel, options, previous, entry, key, event }, cx);
     }
 
-    /// Logs what has reached the data in another way: with a claim, or by a merge.
-    pub(super) fn adopt_data(&mut self, interest: &[RequesterInterest], cx: &mut SlotContext<'_>) {
-        if let Some(script) = &mut self.state.script {
-            script.invalidate();
-        }
-        for (_, channels) in interest {
-            self.commit_delivered(channels, cx.node);
-        }
-
+    /// Logs what the claim has found, and isn't known to be committed.
+    pub(super) fn adopt_data(&mut self, cx: &mut SlotContext<'_>) {
         self.relog_uncommitted(cx);
         self.reappend_detached(cx);
         self.schedule_events(cx.node);

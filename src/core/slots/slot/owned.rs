@@ -158,7 +158,7 @@ impl<'a> OwnedSlot<'a> {
 
     /// Whether missing nodes may have whole streams and records that this owner lacks, however long ago they have failed.
     pub(super) fn is_in_outage(&self, node: &NodeState, now: Millis) -> bool {
-        node.departures.outage.affects(self.owner.won_at(), now)
+        node.departures.outages.affect(self.id, now)
     }
 
     /// Whether so many nodes were unreachable when the slot was won that only they may have some user records, and

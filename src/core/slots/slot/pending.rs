@@ -14,6 +14,8 @@ pub(crate) struct PendingWork {
     pub(crate) large_writes: BTreeSet<Slot>,
     /// When they were last reported as busy.
     pub(crate) large_writes_reported_at: Millis,
+    /// Slots that may have streams whose beginning is on missing nodes.
+    pub(crate) with_continuations: BTreeSet<Slot>,
     /// Slots with subscribers.
     pub(crate) with_subscribers: BTreeSet<Slot>,
     /// Requesters that may be among the subscribers of these slots.

@@ -11,8 +11,6 @@ pub(crate) struct RunningScript {
     started_at: Millis,
     /// Without a heartbeat, the script counts as lost at this time.
     expires_at: Millis,
-    /// Whether the slot's data was merged since. Versions don't show that.
-    is_stale: bool,
     pub(super) phase: ScriptPhase,
     /// The next index of the log when its write turned out to be large.
     large_write_from: Option<u64>,
@@ -37,7 +35,6 @@ impl RunningScript {
             operation,
             started_at: now,
             expires_at: now + OWNER_TIMEOUT_MS,
-            is_stale: false,
             phase: ScriptPhase::Running,
             large_write_from: None,
         }
@@ -53,10 +50,6 @@ impl RunningScript {
 
     pub(super) fn has_expired(&self, now: Millis) -> bool {
         now >= self.expires_at
-    }
-
-    pub(super) fn is_stale(&self) -> bool {
-        self.is_stale
     }
 
     pub(super) fn large_write_from(&self) -> Option<u64> {
@@ -84,10 +77,5 @@ impl RunningScript {
     pub(super) fn start_sending(&mut self, write: PreparedWrite) {
         self.phase = ScriptPhase::Sending(write);
         self.expires_at = self.started_at + BUSY_TIMEOUT_MS;
-    }
-
-    /// Discards the result, because the script may have read members that are gone.
-    pub(crate) fn invalidate(&mut self) {
-        self.is_stale = true;
     }
 }

@@ -11,6 +11,18 @@ use orbweb_users::subscribers::Subscribers;
 pub(super) type RequesterInterest = (Incarnation, Vec<ChannelInterest>);
 
 impl OwnedSlot<'_> {
+    /// Completes the data of a claim with what the requesters have delivered.
+    pub(super) fn apply_reports(
+        &mut self,
+        interest: &[RequesterInterest],
+        cx: &mut SlotContext<'_>,
+    ) {
+        for (_, channels) in interest {
+            self.commit_delivered(channels, cx.node);
+        }
+        self.continue_missing_streams(interest, cx);
+    }
+
     /// Starts to own the slot. `interest`: what the requesters have reported.
     pub(crate) fn start_ownership(
         &mut self,

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::ops::{Deref, DerefMut};
 
+use super::continuation::has_noticed_loss;
 use super::{Entry, Stream, position_in};
 use crate::mutant::{Rule, is_disabled};
 pub use lost::is_loss_marker;
@@ -297,6 +298,7 @@ impl Stream {
         })?;
         let has_passed = |gap: &Position| {
             passed.iter().any(|reached| reached.epoch == gap.epoch && reached.offset >= gap.offset)
+                || has_noticed_loss(*gap, position)
         };
         let mut gap = self.forks.gaps.iter().filter(|(_, gap_end)| up_to < **gap_end);
         let has_gap =

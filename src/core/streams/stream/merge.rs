@@ -48,7 +48,8 @@ impl Stream {
     /// Returns a snapshot for a node that already has all publications: only the last position, the committed offset,
     /// and the forks.
     pub fn metadata_snapshot(&self, channel: &Channel, now: Millis) -> StreamSnapshot {
-        let epoch_history = self.epoch_history.last().copied().into_iter().collect();
+        let omitted = if self.is_continuation() { 0 } else { self.epoch_history.len() - 1 };
+        let epoch_history = self.epoch_history[omitted..].to_vec();
         StreamSnapshot {
             epoch_history,
             entries: vec![],
@@ -107,10 +108,14 @@ impl Stream {
     /// its clients.
     pub fn merge_from(
         &mut self,
-        mut snapshot: StreamSnapshot,
+        snapshot: StreamSnapshot,
         from_owner: bool,
         now: Millis,
     ) -> MergeOutcome {
+        let Some(mut snapshot) = self.join_continuation(snapshot, now) else {
+            return MergeOutcome::Incomplete;
+        };
+
         let unmerged_forks = self.forks.clone();
         let mut theirs = Forks::from_snapshot(std::mem::take(&mut snapshot.forks));
         let mut our_state = self.forks.take_branch_state();

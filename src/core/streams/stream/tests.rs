@@ -9,6 +9,7 @@ use orbweb_protocol::ids::{Epoch, Incarnation};
 use orbweb_protocol::message::{HistoryQuery, Message, Publication};
 use orbweb_protocol::peer::StreamSnapshot;
 
+mod continuation;
 mod diverged;
 mod repeats;
 

@@ -77,6 +77,40 @@ fn a_requester_on_a_fork_gets_nothing_twice_although_a_frame_of_its_catch_up_is_
 }
 
 #[test]
+fn an_owner_claims_a_slot_again_only_if_its_rival_has_other_data() {
+    for has_diverged in [false, true] {
+        let mut mesh = Mesh::with_copies(2);
+        let [rival, owner, third] = mesh.roles();
+        mesh.publish(rival, "before");
+
+        mesh.partitioned = vec![rival];
+        mesh.set_view_on(&[owner, third], &[owner, third], &[]);
+        let alone =
+            ClusterState { serving: Serving::Degraded, ..mesh.cluster_state(&[rival], &[]) };
+        mesh.set_cluster_state(&[rival], &alone);
+        mesh.run(1_000);
+        if has_diverged {
+            mesh.publish(rival, "beyond");
+        }
+
+        // The rival stays outside the view, so the slot doesn't move back.
+        mesh.partitioned.clear();
+        mesh.sent = Some(Vec::new());
+        let mut healed = mesh.cluster_state(&[owner, third], &[]);
+        healed.live.insert(rival);
+        mesh.set_cluster_state(&[owner, third, rival], &healed);
+        mesh.run(200);
+
+        let claims = mesh.sent.iter().flatten().filter(|sent| {
+            matches!(sent.frame, PeerFrame::Prepare { .. })
+                && (sent.from, sent.to) == (owner, rival)
+        });
+        assert_eq!(claims.count(), usize::from(has_diverged));
+        assert_eq!(mesh.history_len(third), Ok(1 + usize::from(has_diverged)));
+    }
+}
+
+#[test]
 fn two_sides_that_claim_the_same_term_give_their_publications_different_positions() {
     let mut mesh = Mesh::with_copies(1);
     let [owner, one, other] = mesh.roles();

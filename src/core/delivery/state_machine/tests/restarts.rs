@@ -137,6 +137,24 @@ fn after_all_nodes_have_left_together_any_majority_serves() {
 }
 
 #[test]
+fn the_last_node_to_leave_does_not_make_itself_the_only_replica() {
+    let (mut cluster, nodes @ [last, follower, third]) = Cluster::with_lock(true);
+    let mesh = &mut cluster.mesh;
+    let ClusterState { view, placement, planned, .. } = mesh.cluster_state(&[last], &[]);
+    let all = mesh.cluster_state(&nodes, &[]);
+    let state = ClusterState { view, placement, planned, serving: Serving::Degraded, ..all };
+    mesh.set_cluster_state(&nodes, &state);
+    cluster.run(2_000);
+
+    for node in nodes {
+        cluster.stop(node);
+    }
+    let (_, third) = (cluster.start(follower), cluster.start(third));
+    cluster.show_all();
+    assert_eq!(cluster.request(third, read()).map(lock_holder), Some(Some("a".into())));
+}
+
+#[test]
 fn a_replica_that_crashed_before_its_sync_does_not_serve_alone() {
     let (mut cluster, [owner, follower, third]) = Cluster::with_lock(true);
     assert_eq!(is_granted(cluster.mesh.request(owner, unlock())), Ok(true));

@@ -66,17 +66,7 @@ impl SnapshotBuilder {
             full.extensions_mut().values_mut(epoch);
             full.extensions_mut().table_part.get_or_insert(TablePart::More);
         }
-        let (applied, streams, detached, keys, users) = (vec![], vec![], vec![], vec![], vec![]);
-        let slot = self.slot;
-        self.parts.push_back(SlotSnapshot {
-            slot,
-            applied,
-            streams,
-            detached,
-            keys,
-            users,
-            extensions: None,
-        });
+        self.parts.push_back(SlotSnapshot::empty(self.slot));
         self.bytes = 0;
     }
 

@@ -16,6 +16,7 @@ use crate::slot::waiters::limit_committed;
 use orbweb_primitives::lazy_box::LazyBox;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{Incarnation, Slot};
+use orbweb_protocol::peer::SlotSnapshot;
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::Stamp;
 use orbweb_replication::{Merged, Replica};
@@ -131,6 +132,19 @@ impl AnySlot<'_> {
 }
 
 impl OwnedSlot<'_> {
+    /// Adds a snapshot that the claim has made, before the log opens.
+    pub(in crate::slot) fn add_snapshot(
+        &mut self,
+        snapshot: SlotSnapshot,
+        cx: &mut SlotContext<'_>,
+    ) {
+        assert!(self.owner.log().is_none(), "{:?} changes beside its log", self.id);
+        cx.node.app.journal.append_snapshot(&snapshot, false, &mut cx.node.disk);
+        let stored = self.replica.open(self.id, cx.node);
+        stored
+            .update(&mut cx.node.app.memory.usage, |data| data.merge_from(snapshot, false, cx.now));
+    }
+
     /// Records in the values that this owner continues them without a registered replica. Like a merge, that isn't a
     /// change of the log: followers get it with a snapshot.
     pub(in crate::slot) fn record_unclean_failover(&mut self, cx: &mut SlotContext<'_>) {

@@ -102,6 +102,7 @@ impl OwnedSlot<'_> {
                 match self.data().and_then(|data| data.user(channel)) {
                     // Another node may have a record that isn't known here.
                     None if self.may_miss_replica(cx.now) => ErrorCode::Internal.into(),
+                    None if self.is_in_outage(cx.node, cx.now) => ErrorCode::NoReplica.into(),
                     record => {
                         let attributes = record.map(|record| record.attributes(key.as_deref()));
                         QueryResult::Ready(Response::Attributes(attributes.unwrap_or_default()))
@@ -130,7 +131,7 @@ impl OwnedSlot<'_> {
         }
     }
 
-    pub(super) fn stream(&self, channel: &Channel) -> Option<&Stream> {
+    pub(in crate::slot) fn stream(&self, channel: &Channel) -> Option<&Stream> {
         self.data()?.stream(channel)
     }
 
@@ -149,10 +150,15 @@ impl OwnedSlot<'_> {
         let forward_since = history.since.filter(|_| !history.reverse);
         let is_behind =
             existing.zip(forward_since).is_some_and(|(stream, since)| stream.lags_behind(since));
+        let is_unknown = history.limit > 0
+            && existing.is_none_or(Stream::is_empty)
+            && self.is_in_outage(cx.node, cx.now);
         let publications = match existing {
             _ if self.owner.may_miss_data(cx.now) || is_behind && peers_may_be_ahead => {
                 return ErrorCode::Internal.into();
             }
+            // An empty history would be a guess. One that has publications has those of this side, as in any partition.
+            _ if is_unknown => return ErrorCode::NoReplica.into(),
             Some(stream) if stream.can_read_from(history.since) => stream.read(history),
             None if history.since.is_none() => vec![],
             _ if peers_may_be_ahead => return ErrorCode::Internal.into(),

@@ -96,7 +96,6 @@ impl OwnedValues<'_, '_> {
         let running = self.0.state.script.take_if(|running| running.operation() == operation)?;
         let started_at = running.started_at();
         match running.phase {
-            _ if running.is_stale() => None,
             ScriptPhase::Prepared(write) if !self.is_current(&write, started_at, cx) => None,
             phase => Some(phase),
         }

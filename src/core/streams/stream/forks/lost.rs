@@ -14,8 +14,7 @@ use orbweb_protocol::ids::{Epoch, Position, StreamEpoch};
 use orbweb_protocol::peer::{EpochStart, ForkGap};
 use orbweb_protocol::time::Millis;
 
-/// A marker is stored as a gap that needs no notification, which release 0.6 can keep and pass on. Its epoch has this
-/// index, which no change has.
+/// A marker is stored as a gap that needs no notification. Its epoch has this index, which no change has.
 const MARKER_INDEX: u64 = u64::MAX;
 
 /// Whether the key of a gap is a loss marker.
@@ -116,7 +115,9 @@ impl Stream {
 
     /// Whether a position's branch may have existed when a client of this branch lost its position.
     fn diverged_before_loss(&self, position: Position) -> bool {
-        self.markers().map(|marker| marker.offset).max().is_some_and(|marker| {
+        // The clients of a continuation have seen its beginning, which any branch that it doesn't know may have.
+        let unknown = self.continued_position().and_then(|it| it.offset.checked_sub(1));
+        self.markers().map(|marker| marker.offset).chain(unknown).max().is_some_and(|marker| {
             self.trace_back(position, |_, _| ()).is_none_or(|diverged_at| diverged_at <= marker)
         })
     }
