@@ -104,6 +104,7 @@
 //!
 //! A restarted node is a new incarnation, and counts for nothing that its predecessor has promised or stored, unless its
 //! disk proves it (`procedures/disk.rs`). Otherwise it recalls the members' promises before it votes (`voter.rs`).
+//! Each node does so again when members were removed (`former_members.rs`).
 //!
 //! Any message may be lost, so each is retried. But a node sends nothing large again until a probe shows that it is no
 //! longer in transit (`transit.rs`). `timeouts.rs` has all timeouts and intervals.
@@ -126,6 +127,7 @@ mod backoff;
 mod claims;
 mod counters;
 mod disk;
+mod former_members;
 mod handovers;
 mod learner;
 mod lease;

@@ -87,7 +87,9 @@ orbweb_primitives::rules! {
     RecallPromises = "recall-promises",
     /// A new node does so again when it has become a member.
     RecallAsMember = "recall-as-member",
-    /// It then confirms no outdated replica set: it adopts the members' sets, and without a disk doubts older ones.
+    /// Each node does so again when members were removed.
+    RecallAfterRemoval = "recall-after-removal",
+    /// A node that recalls confirms no outdated replica set: it adopts the members' sets, and without a disk doubts older ones.
     RecallSets = "recall-sets",
     /// A node isn't ready while the replica set of a slot names a failed node, or a member hasn't registered it.
     ReadyAfterRegistration = "ready-after-registration",

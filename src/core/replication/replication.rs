@@ -1,6 +1,7 @@
 //! The state of the protocol on one node. `procedures` has its methods.
 use crate::claims::Claims;
 use crate::disk::AfterSync;
+use crate::former_members::FormerMembers;
 use crate::handovers::Handovers;
 use crate::learner::{Learner, LearnerNotices};
 use crate::lease::Grants;
@@ -35,6 +36,7 @@ pub struct Replication<A: Replicated> {
     pub(crate) unsynced_orphans: AfterSync<(Incarnation, SlotDigest)>,
     pub(crate) handovers: Handovers,
     pub(crate) voter: Voter,
+    pub(crate) former_members: FormerMembers,
     pub(crate) learner: Learner,
     pub(crate) learner_notices: LearnerNotices,
     /// Whether this node was asked to leave.
@@ -66,6 +68,7 @@ impl<A: Replicated> Replication<A> {
             unsynced_orphans: AfterSync::default(),
             handovers: Handovers::default(),
             voter: Voter::default(),
+            former_members: FormerMembers::default(),
             learner: Learner::default(),
             learner_notices: LearnerNotices::default(),
             is_leaving: false,

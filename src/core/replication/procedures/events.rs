@@ -29,7 +29,7 @@ impl<A: Application> Replication<A> {
             self.invalidate_leases(cx.now);
         }
 
-        self.update_voter(cx);
+        self.update_voter(&before, cx);
         self.update_registrations(&before, cx.node);
         self.slots.invalidate_roles();
         self.update_claims(cx);

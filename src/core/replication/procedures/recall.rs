@@ -5,13 +5,19 @@ use crate::message::Message;
 use crate::mutant::{Rule, is_disabled};
 use crate::node::{Context, Node};
 use crate::replication::Replication;
+use orbweb_members::state::ClusterState;
 use orbweb_primitives::frames::{KnownReplicaSet, Lane, SlotEpoch};
 use orbweb_primitives::ids::Incarnation;
 use orbweb_primitives::membership::PromisedSlots;
 
 impl<A: Application> Replication<A> {
     /// Adapts to a new cluster state.
-    pub(super) fn update_voter(&mut self, cx: &mut Context<'_, A>) {
+    pub(super) fn update_voter(&mut self, before: &ClusterState, cx: &mut Context<'_, A>) {
+        // The acknowledgements so far are from nodes that hadn't recalled. The remaining majority may consist of them.
+        if self.former_members.set_cluster(cx.node.me, before, &cx.node.cluster) {
+            self.registrations.retain(|_| false);
+        }
+
         // It leaves the members on purpose, and never returns in this run.
         if self.is_leaving && self.voter.may_vote() {
             return;
@@ -23,7 +29,12 @@ impl<A: Application> Replication<A> {
     }
 
     pub(super) fn send_recalls(&mut self, cx: &mut Context<'_, A>) {
-        let due = self.voter.due_requests(cx.node.me, &cx.node.cluster, cx.now);
+        let mut due = self.voter.due_requests(cx.node.me, &cx.node.cluster, cx.now);
+        if self.former_members.is_recalling() {
+            due.extend(self.former_members.due_requests(&cx.node.cluster, cx.now));
+            due.sort_unstable();
+            due.dedup();
+        }
         cx.send_all(&due, Lane::Control, Message::Recall);
     }
 
@@ -43,17 +54,19 @@ impl<A: Application> Replication<A> {
         is_voter: bool,
         cx: &mut Context<'_, A>,
     ) {
-        if !self.voter.is_recalling() {
+        if !self.voter.is_recalling() && !self.former_members.is_recalling() {
             return;
         }
         let promises = Vec::from_iter(each_promise(promises));
         self.handle_fenced(&promises, cx);
         if !is_disabled(Rule::RecallSets) {
-            update_sets(replica_sets, &promises, cx);
+            let missed = if self.voter.is_recalling() { &promises[..] } else { &[] };
+            update_sets(replica_sets, missed, cx);
         }
 
         cx.node.disk.votes.record_change();
         self.voter.record_response(from, is_voter, cx.node.me, &cx.node.cluster);
+        self.former_members.record_response(from, is_voter, &cx.node.cluster);
     }
 }
 

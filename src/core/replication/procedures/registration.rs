@@ -169,7 +169,7 @@ impl<A: Application> Replication<A> {
         cx: &mut Context<'_, A>,
     ) {
         // The owner retries.
-        if self.voter.is_recalling() {
+        if self.voter.is_recalling() || self.former_members.is_recalling() {
             return;
         }
 
