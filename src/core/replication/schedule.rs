@@ -146,7 +146,7 @@ impl ClaimSchedule {
     }
 
     /// When this node released a slot, if no node has claimed it since.
-    fn released_at(&self, slot: Slot, promised: Epoch) -> Option<Millis> {
+    pub(crate) fn released_at(&self, slot: Slot, promised: Epoch) -> Option<Millis> {
         self.released.get(&slot).filter(|(epoch, _)| *epoch == promised).map(|(_, at)| *at)
     }
 

@@ -9,6 +9,7 @@ use crate::message::Message;
 use crate::mutant::{Rule, is_disabled};
 use crate::node::Context;
 use crate::replication::Replication;
+use crate::slot::SlotState;
 use crate::timeouts::ANNOUNCE_NON_PREFERRED_MS;
 use orbweb_primitives::frames::{Lane, RangeTerm, SlotEpoch};
 use orbweb_primitives::ids::{Incarnation, Slot};
@@ -32,7 +33,8 @@ impl<A: Application> Replication<A> {
     }
 
     /// Announces to their preferred owners the slots that this node owns instead of them. Either they never learned of
-    /// this node's ownership, or they also own the slots and this node never learned of that.
+    /// this node's ownership, or they also own the slots and this node never learned of that. It includes the
+    /// slots that this node has released, so that their preferred owners don't back off.
     pub(super) fn announce_non_preferred(&mut self, cx: &mut Context<'_, A>) {
         if cx.now.since(self.announced_at) < ANNOUNCE_NON_PREFERRED_MS {
             return;
@@ -40,7 +42,10 @@ impl<A: Application> Replication<A> {
         self.announced_at = cx.now;
 
         let mut by_preferred_owner: BTreeMap<Incarnation, Vec<Slot>> = BTreeMap::new();
-        for slot in self.slots.active(cx.now).filter(|slot| slot.owner().is_some()) {
+        let is_ours = |slot: &&SlotState<A>| {
+            slot.owner().is_some() || self.schedule.released_at(slot.id, slot.promised()).is_some()
+        };
+        for slot in self.slots.active(cx.now).filter(is_ours) {
             if let Some(preferred_owner) = cx.node.remote_preferred_owner(slot.id) {
                 by_preferred_owner.entry(preferred_owner).or_default().push(slot.id);
             }

@@ -127,6 +127,9 @@ impl<A: Application> Replication<A> {
         let (owner, app) = self.slots.release(slot);
         report_loss(slot, owner, app, None, cx);
         self.schedule.record_release(slot, self.slots.promised(slot), cx.now);
+        if !cx.node.is_preferred_owner(slot) {
+            self.announced_at = Millis(0);
+        }
     }
 
     /// Handles `Message::Fenced`: steps down in the slots that another node has promised to a higher epoch.
