@@ -1,6 +1,7 @@
 //! This node's interest: the channels that local clients subscribe to, with their subscribers and how far each stream
 //! has been delivered. The router maintains it and reports it to the owners.
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::ops::Bound;
 use std::sync::OnceLock;
 
@@ -58,6 +59,8 @@ pub struct Interest {
     /// How far the stream has been delivered; `None` for channels without history and before the owner's first
     /// response.
     pub position: Option<Position>,
+    /// The latest `Message::time_ms` among the publications that were delivered; 0 = none.
+    pub latest_time_ms: u64,
     /// For a channel without history: the position of the last publication with an idempotency key. After an owner
     /// fails, its successor may resend that publication.
     pub last_idempotent_position: Option<Box<Position>>,
@@ -334,8 +337,8 @@ impl Interests {
         resumable.map(|(channel, _)| channel.clone()).collect()
     }
 
-    /// The interest in a slot, in the form that is sent to its owner.
-    pub fn for_slot(&self, slot: Slot) -> Vec<ChannelInterest> {
+    /// The interest in a slot, in the form that is sent to its owner. Nodes of release 0.7 can't decode the times.
+    pub fn for_slot(&self, slot: Slot, with_times: bool) -> Vec<ChannelInterest> {
         let channels = self.iter_slot(slot);
         channels
             .map(|(channel, interest)| ChannelInterest {
@@ -343,6 +346,11 @@ impl Interests {
                 options: interest.options,
                 position: interest.position,
                 present: interest.presence().into_values().cloned().collect(),
+                latest_time_ms: NonZeroU64::new(if with_times {
+                    interest.latest_time_ms
+                } else {
+                    0
+                }),
             })
             .collect()
     }

@@ -254,7 +254,9 @@ impl StateMachine {
         let frame = match frame {
             PeerFrame::Prepare { ref slots, .. } => {
                 let interests = self.router.interests();
-                let interest = |slot: Slot| interests.for_slot(slot);
+                let version = self.ownership.cluster_state().protocol_version;
+                let with_times = version >= orbweb_protocol::user::PROTOCOL_OF_PARTIAL_RECORDS;
+                let interest = |slot: Slot| interests.for_slot(slot, with_times);
                 let local_interest =
                     LocalInterest { interest, has_waiters: self.router.awaits_owner(slots) };
                 return self.ownership.handle_prepare(from, frame, local_interest, now, out);

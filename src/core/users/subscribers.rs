@@ -265,10 +265,10 @@ pub fn split_interest(interest: Vec<ChannelInterest>) -> Vec<(Vec<ChannelInteres
     let mut part: Vec<ChannelInterest> = Vec::new();
     let mut bytes = 0;
     let mut after = None;
-    for ChannelInterest { channel, options, position, present } in interest {
+    for ChannelInterest { channel, options, position, present, latest_time_ms } in interest {
         let empty_interest = |position| {
             let (channel, present) = (channel.clone(), vec![]);
-            ChannelInterest { channel, options, position, present }
+            ChannelInterest { channel, options, position, present, latest_time_ms }
         };
         let mut reserve =
             |part: &mut Vec<ChannelInterest>, bytes: &mut usize, added_bytes: usize| {

@@ -1,5 +1,6 @@
-//! Both replicas of a channel are cut off for so long that the other nodes give up their clients' positions, and start a
-//! new stream. When the replicas return, the streams are merged, and no client gets its old publications again.
+//! Both replicas of a channel are cut off while its clients reconnect. So no node knows their positions, and the others
+//! start a new stream. When the replicas return, the streams are merged, and no client gets its old publications
+//! again.
 use std::time::Duration;
 
 use anyhow::ensure;
@@ -15,6 +16,7 @@ pub(super) async fn run(cluster: &mut Cluster) -> anyhow::Result<()> {
     let (owner, follower) = cluster.owner_and_successor_of(channel.as_str()).await?;
 
     cluster.partition(&[owner, follower], Direction::Both);
+    cluster.sever_clients(false);
     sleep(Duration::from_millis(cluster.rng.random_range(12_000..=15_000))).await;
     ensure!(cluster.history.borrow().gaps() > 0, "vacuous run: no position was lost");
 

@@ -161,6 +161,7 @@ async fn the_interest_of_a_channel_with_maximum_presence_crosses_a_link() {
         chan_info: Bytes::new(),
     };
     let channel_interest = ChannelInterest {
+        latest_time_ms: None,
         channel: Channel::parse("chat:lobby").unwrap(),
         options: ChannelOptions::default(),
         position: None,

@@ -163,6 +163,7 @@ fn deliver_next(
 ) {
     let position = publication.position();
     let previous = interest.position.replace(position);
+    interest.latest_time_ms = interest.latest_time_ms.max(publication.message.time_ms);
     let include_epoch = std::mem::take(&mut interest.epoch_unannounced);
     let new_epoch_after = previous.filter(|previous| previous.epoch != position.epoch);
     let (message, position) = (publication.message, Some(position));

@@ -111,6 +111,8 @@ impl Subscriptions {
             return context.reply(request, response.into());
         };
         interest.position = subscribed.position;
+        let recovered = subscribed.publications.iter().map(|it| it.message.time_ms);
+        interest.latest_time_ms = recovered.fold(interest.latest_time_ms, u64::max);
         if interest.subscribers.is_empty() {
             // The client is the only subscriber, and the reply gives it the complete state.
             let user = &subscribed.user;
@@ -162,7 +164,7 @@ impl Subscriptions {
                 self.anti_entropy.confirm_removed(slot, context.now);
             }
         } else if !equal {
-            for (channels, span) in split_interest(self.interests.for_slot(slot)) {
+            for (channels, span) in split_interest(self.interests.for_slot(slot, false)) {
                 let interest = SlotInterest { slot, channels };
                 context.out.send(from, Lane::Data, PeerFrame::Interest { interest, span });
             }

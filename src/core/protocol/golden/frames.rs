@@ -36,6 +36,7 @@ pub(super) fn requests() -> Vec<PeerFrame> {
     let interest = SlotInterest {
         slot,
         channels: vec![ChannelInterest {
+            latest_time_ms: None,
             channel: channel(),
             options,
             position: Some(POSITION),

@@ -1,5 +1,7 @@
 //! A requester's interest: the channels of a slot that it subscribes to at the owner, with the clients present in them.
 //! Requesters send it complete or in spans.
+use std::num::NonZeroU64;
+
 use serde::{Deserialize, Serialize};
 
 use crate::channel::{Channel, ChannelOptions};
@@ -65,4 +67,8 @@ pub struct ChannelInterest {
     pub position: Option<Position>,
     /// The clients that are present.
     pub present: Vec<ClientInfo>,
+    /// The latest `Message::time_ms` among the publications that it has delivered. Only a response to a claim has it,
+    /// from `PROTOCOL_OF_PARTIAL_RECORDS` on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub latest_time_ms: Option<NonZeroU64>,
 }

@@ -8,7 +8,9 @@ use super::takeover::RequesterInterest;
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::StreamEpoch;
+use orbweb_protocol::message::Message;
 use orbweb_protocol::peer::{ChannelInterest, SlotSnapshot};
+use orbweb_protocol::time::OWNER_TIMEOUT_MS;
 use orbweb_protocol::user::{PROTOCOL_OF_PARTIAL_RECORDS, Stamp};
 use orbweb_streams::stream::Stream;
 
@@ -28,6 +30,7 @@ impl OwnedSlot<'_> {
         }
 
         if self.streams_without_beginning().next().is_some() {
+            self.record_delivered_times(interest);
             cx.node.app.pending.with_continuations.insert(self.id);
         }
     }
@@ -51,10 +54,34 @@ impl OwnedSlot<'_> {
         }
     }
 
+    fn record_delivered_times(&mut self, interest: &[RequesterInterest]) {
+        for ChannelInterest { channel, latest_time_ms, .. } in interest.iter().flat_map(|it| &it.1)
+        {
+            if let Some(time_ms) = latest_time_ms
+                && self.stream(channel).is_some_and(Stream::is_continuation)
+            {
+                let latest = self.state.delivered_times.entry(channel.clone()).or_default();
+                *latest = time_ms.get().max(*latest);
+            }
+        }
+    }
+
+    /// Whether a publication may be in the unknown beginning of its stream. Its sender may have missed the result, and
+    /// subscribers would get it twice. A publication that is later than all that they have got can't be among those.
+    pub(super) fn may_be_in_beginning(&self, channel: &Channel, message: &Message) -> bool {
+        self.state.delivered_times.get(channel).is_some_and(|latest| message.time_ms <= *latest)
+    }
+
     /// Once no missing node is expected any more, tells the subscribers of the remaining continuations that they may have
     /// missed publications. Returns whether that is done.
     pub(crate) fn give_up_beginnings(&mut self, cx: &mut SlotContext<'_>) -> bool {
-        if self.is_in_outage(cx.node, cx.now) || self.peers_may_be_ahead(cx) {
+        // No sender retries for longer. One whose clock is behind must not be refused for ever.
+        if cx.now.since(self.owner.won_at()) > OWNER_TIMEOUT_MS {
+            self.state.delivered_times.clear();
+        }
+
+        let has_times = !self.state.delivered_times.is_empty();
+        if has_times || self.is_in_outage(cx.node, cx.now) || self.peers_may_be_ahead(cx) {
             return false;
         }
 

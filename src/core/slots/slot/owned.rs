@@ -1,6 +1,6 @@
 //! The owner's state for a slot, besides that of the replication protocol. It is part of the role, so it is dropped as
 //! soon as the slot is promised to another node.
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Deref;
 
 use super::decisions::Decisions;
@@ -37,6 +37,8 @@ pub(crate) struct OwnerState {
     pub(crate) subscribers: Option<Box<Subscribers>>,
     /// The digests that anti-entropy has asked for. They are valid until the slot changes; the scan then clears them.
     pub(crate) cached_digests: Vec<(Incarnation, RequesterDigests)>,
+    /// For the first seconds of a continuation: the latest time of a publication that its subscribers have got.
+    pub(super) delivered_times: BTreeMap<Channel, u64>,
     pub(super) offline_timers: OfflineTimers,
     /// The workers that wait for jobs or members. `None` while there are none.
     pub(crate) workers: Option<Box<IdleWorkers>>,

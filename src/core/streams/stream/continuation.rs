@@ -115,7 +115,12 @@ impl Stream {
         let known = self.positions_by_operation();
         let earlier =
             original.entries.iter().rev().skip_while(|it| it.publication.offset > continued.offset);
-        for entry in earlier.take_while(|it| !known.contains_key(&it.operation)) {
+
+        // An earlier merge has appended them, with a replica that didn't reach the continued position.
+        if earlier.clone().all(|it| known.contains_key(&it.operation)) {
+            return;
+        }
+        for entry in earlier {
             self.dropped_up_to = entry.publication.offset - 1;
             self.payload_bytes += entry.payload_bytes();
             self.entries.push_front(entry.clone());

@@ -50,6 +50,7 @@ static NEARLY_FULL: LazyLock<Subscribers> = LazyLock::new(|| {
 
 fn interest(name: &str, present: &[u128]) -> ChannelInterest {
     ChannelInterest {
+        latest_time_ms: None,
         channel: channel(name),
         options: ChannelOptions { join_leave: true, ..ChannelOptions::default() },
         position: None,

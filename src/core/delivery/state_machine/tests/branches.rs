@@ -11,8 +11,8 @@ fn publications_delivered_before_a_partition_are_not_redelivered_after_the_merge
         for data in ["1", "2", "3"] {
             mesh.publish(owner, data);
         }
-        // The next owner doesn't know these publications, and restarts the stream. The requester either queries it for
-        // missed publications, or doesn't reach it before the first owner returns.
+        // The next owner doesn't know these publications. It continues the stream from the requester's position, or
+        // restarts it if the requester is away, too.
         let mut offline = vec![owner];
         offline.extend((!sees_new_owner).then_some(requester));
         let machines =
@@ -31,6 +31,11 @@ fn publications_delivered_before_a_partition_are_not_redelivered_after_the_merge
         };
         assert_eq!(take_delivered(&mut mesh), ["1", "2", "3", "4"], "{sees_new_owner}");
         assert_eq!(mesh.history_len(owner), Ok(4));
+        assert!(mesh.gaps.is_empty());
+        if sees_new_owner {
+            continue;
+        }
+
         let advanced = std::mem::take(&mut mesh.advanced_positions);
         assert!(matches!(advanced[..], [Position { offset: 4, .. }]), "{advanced:?}");
         let new_epochs = std::mem::take(&mut mesh.new_epochs);
@@ -77,6 +82,51 @@ fn a_requester_on_a_fork_gets_nothing_twice_although_a_frame_of_its_catch_up_is_
 }
 
 #[test]
+fn a_continuation_refuses_a_retry_that_its_subscribers_may_have_got() {
+    let mut mesh = Mesh::with_copies(1);
+    let [owner, other, requester] = mesh.roles();
+    let publication = |time_ms| {
+        let message = Arc::new(Message { time_ms, ..Message::default() });
+        RequestKind::Operation(OperationBody::Publish { message, key: None })
+    };
+    mesh.connect(requester, 1);
+    mesh.lose_if = Box::new(|sent| matches!(sent.frame, PeerFrame::Result { .. }));
+    let retried = mesh.start_request(other, alice(), publication(7));
+
+    mesh.lose_if = Box::new(|_| false);
+    mesh.machines.remove(&owner);
+    mesh.set_view(&[other, requester]);
+    mesh.run(1_000);
+    let later = mesh.start_request(other, alice(), publication(8));
+    mesh.run(5_000);
+
+    assert_eq!(mesh.replies[&retried], Reply::Failed(ErrorCode::Internal));
+    assert!(!matches!(mesh.replies[&later], Reply::Failed(_)));
+    assert_eq!(mesh.take_publications().len(), 2);
+}
+
+#[test]
+fn subscribers_of_a_continuation_get_a_gap_when_its_beginning_is_given_up() {
+    let mut mesh = Mesh::with_copies(1);
+    let [owner, other, requester] = mesh.roles();
+    mesh.connect(requester, 1);
+    mesh.publish(owner, "1");
+    mesh.machines.remove(&owner);
+    mesh.set_view(&[other, requester]);
+    mesh.run(12_000);
+    assert_eq!(mesh.history_len(other), Err(ErrorCode::NoReplica));
+
+    mesh.publish(other, "2");
+    assert_eq!((mesh.take_publications().len(), mesh.gaps.len()), (2, 0));
+
+    for node in [other, requester] {
+        mesh.inject(node, Event::AbandonValues);
+    }
+    mesh.run(8_000);
+    assert_eq!(mesh.gaps, [(requester, alice())]);
+}
+
+#[test]
 fn an_owner_claims_a_slot_again_only_if_its_rival_has_other_data() {
     for has_diverged in [false, true] {
         let mut mesh = Mesh::with_copies(2);
@@ -95,17 +145,15 @@ fn an_owner_claims_a_slot_again_only_if_its_rival_has_other_data() {
 
         // The rival stays outside the view, so the slot doesn't move back.
         mesh.partitioned.clear();
-        mesh.sent = Some(Vec::new());
+        let term =
+            |mesh: &Mesh| mesh.machines[&owner].ownership().promised(alice().slot(SLOTS)).term;
+        let before = term(&mesh);
         let mut healed = mesh.cluster_state(&[owner, third], &[]);
         healed.live.insert(rival);
         mesh.set_cluster_state(&[owner, third, rival], &healed);
-        mesh.run(200);
+        mesh.run(2_000);
 
-        let claims = mesh.sent.iter().flatten().filter(|sent| {
-            matches!(sent.frame, PeerFrame::Prepare { .. })
-                && (sent.from, sent.to) == (owner, rival)
-        });
-        assert_eq!(claims.count(), usize::from(has_diverged));
+        assert_eq!(term(&mesh), before + u64::from(has_diverged));
         assert_eq!(mesh.history_len(third), Ok(1 + usize::from(has_diverged)));
     }
 }
@@ -186,8 +234,14 @@ fn check_no_repeats(absence: Absence) {
         mesh.disconnect(requester, 1);
     }
 
+    // Beside a node of release 0.7, no continuation keeps the position.
+    let side = [other, requester];
+    let protocol_version = orbweb_protocol::user::PROTOCOL_OF_PARTIAL_RECORDS - 1;
     mesh.partitioned = vec![owner];
-    mesh.set_view(&[other, requester]);
+    mesh.set_cluster_state(
+        &side,
+        &ClusterState { protocol_version, ..mesh.cluster_state(&side, &[]) },
+    );
     mesh.run(12_000);
     // A connected client needn't present its position again: Pusher's have none.
     let recover = if absence.stays_connected { Recover::No } else { Recover::From(old) };

@@ -37,8 +37,13 @@ fn a_requester_ahead_of_the_owner_is_not_reset_while_missing_nodes_may_have_the_
             .position;
     let is_reset = |mesh: &mut Mesh| {
         let position = Some(Position { offset: last_position.offset + 5, ..last_position });
-        let channel =
-            ChannelInterest { channel: alice(), options: OPTIONS, position, present: vec![] };
+        let channel = ChannelInterest {
+            latest_time_ms: None,
+            channel: alice(),
+            options: OPTIONS,
+            position,
+            present: vec![],
+        };
         let interest = SlotInterest { slot, channels: vec![channel] };
         let frame = PeerFrame::Interest { interest, span: InterestSpan::default() };
         let resets = |frame: &PeerFrame| {
@@ -138,6 +143,7 @@ fn an_owner_appends_detached_publications_even_if_a_stream_in_the_snapshot_has_a
         responses.contains(&PeerFrame::PulledAck { pull, number: 0 }),
         "the snapshot is rejected"
     );
+    mesh.run(200);
     let slot_data: SlotData = slot_data(&mesh).expect("a replica");
     assert_eq!(slot_data.stream(&alice()).map(|stream| stream.len()), Some(1));
     let reattached = slot_data.stream(&channel).map(|stream| stream.len());

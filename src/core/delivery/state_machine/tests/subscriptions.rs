@@ -171,7 +171,13 @@ fn a_late_unsubscribe_does_not_cancel_a_newer_subscription() {
     mesh.start_request(requester, alice(), publication("not committed yet"));
     mesh.disconnect(requester, 1);
     let (channel, present) = (alice(), vec![]);
-    let channels = vec![ChannelInterest { channel, options: OPTIONS, position: None, present }];
+    let channels = vec![ChannelInterest {
+        latest_time_ms: None,
+        channel,
+        options: OPTIONS,
+        position: None,
+        present,
+    }];
     let interest = SlotInterest { slot: alice().slot(SLOTS), channels };
     let newer = PeerFrame::Interest { interest, span: InterestSpan { after: None, up_to: None } };
     mesh.inject(owner, Event::Frames { from: requester, frames: vec![newer] });

@@ -185,6 +185,8 @@ impl OwnedSlot<'_> {
             true => self.check_key_capacity(NewData::Publication, cx.node),
             false => self.check_capacity(NewData::Publication, cx.node),
         };
+        let unknown = self.may_be_in_beginning(&channel, &message).then_some(ErrorCode::Internal);
+        let refusal = unknown.or(refusal);
         if let Some(code) = refusal.or_else(|| self.check_waiting_capacity(&channel, cx.node)) {
             let decisions = self.decisions(cx);
             decisions.mark_decided(id);

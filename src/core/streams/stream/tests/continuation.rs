@@ -44,6 +44,16 @@ fn subscribers_get_each_publication_once_and_the_history_is_whole_again() {
 }
 
 #[test]
+fn a_publication_that_was_appended_again_costs_no_earlier_one() {
+    let original = stream(10, 1..=3);
+    let mut continuation = continuation_of(&original);
+    publish(&mut continuation, 2, 3);
+
+    absorb(&mut continuation, &original);
+    assert_eq!(continuation.find(operation(1)), original.find(operation(1)));
+}
+
+#[test]
 fn a_quiet_continuation_becomes_its_original() {
     let original = stream(10, 1..=3);
     let mut continuation = continuation_of(&original);
