@@ -208,6 +208,7 @@ impl MembershipConfig {
             weight: self.weight,
             zone: self.zone.clone(),
             impairment: None,
+            disk_latency: None,
             headroom: Headroom::Enough,
             gatewayworker: self.gatewayworker,
             redis: self.redis.clone(),

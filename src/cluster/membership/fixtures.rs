@@ -38,6 +38,7 @@ pub fn live_member(name: &str, incarnation: u128) -> LiveMember {
             weight: 1,
             zone: None,
             impairment: None,
+            disk_latency: None,
             headroom: Headroom::Enough,
             gatewayworker: None,
             redis: None,

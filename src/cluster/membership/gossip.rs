@@ -310,6 +310,9 @@ impl GossipTask {
                 if metadata.impairment != announced.impairment {
                     state.set(metadata::IMPAIRMENT, metadata.encode_impairment());
                 }
+                if let Some(latency) = metadata.disk_latency {
+                    state.set(metadata::DISK_LATENCY, latency.0);
+                }
                 if metadata.quorum != announced.quorum {
                     let quorum = metadata::quorum::encode(&metadata.quorum);
                     state.set(metadata::quorum::MEMBERSHIP, quorum);

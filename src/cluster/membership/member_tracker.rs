@@ -339,11 +339,14 @@ impl MemberTracker {
         let mut metadata = self.me.metadata.clone();
         (metadata.links, metadata.unlinked, metadata.state) = (links, Some(unlinked), inputs.state);
         metadata.layout.clone_from(&self.layout);
+        metadata.disk_latency = self.local_health.disk_latency;
         // A node that is joining or leaving gets no slots anyway.
         metadata.impairment = match inputs.state {
             MemberState::Up => {
                 let stalls = self.stall_detector.stalls_repeatedly(now);
-                self.impairment.observe(now, stalls, self.local_health)
+                let mut health = self.local_health;
+                health.is_disk_blocked |= health.disk_latency.is_some_and(|it| it.is_slow(others));
+                self.impairment.observe(now, stalls, health)
             }
             MemberState::Recovering | MemberState::Joining | MemberState::Leaving => None,
         };

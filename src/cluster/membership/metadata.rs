@@ -7,7 +7,7 @@ use std::sync::Arc;
 use thiserror::Error;
 use tokio::sync::watch;
 
-use super::standby::Impairment;
+use super::standby::{DiskLatency, Impairment};
 use orbweb_config::ZONE_BYTES_MAX;
 use orbweb_members::quorum::QuorumState;
 use orbweb_members::view::{IncarnationHash, Links, NameHash};
@@ -98,6 +98,8 @@ pub struct MemberMetadata {
     pub zone: Option<Arc<str>>,
     /// Why it should own no slots, if it is impaired.
     pub impairment: Option<Impairment>,
+    /// The latency of its disk, if its acknowledgements wait for one. Release 0.7 doesn't gossip this.
+    pub disk_latency: Option<DiskLatency>,
     /// Whether it has memory for more data. A member that doesn't gossip this has enough.
     pub headroom: Headroom,
     /// The address at which GatewayWorker's PHP workers reach it, if it serves them.
@@ -167,6 +169,8 @@ const WEIGHT: &str = "weight";
 const ZONE: &str = "zone";
 /// Gossip key of the impairment.
 pub(super) const IMPAIRMENT: &str = "impaired";
+/// Gossip key of the disk's latency.
+pub(super) const DISK_LATENCY: &str = "disk_ms";
 /// Gossip key of the cluster's identity.
 pub(super) const CLUSTER: &str = "cluster";
 /// Gossip key of the layout.
@@ -209,6 +213,9 @@ impl MemberMetadata {
         }
         if self.impairment.is_some() {
             pairs.push((IMPAIRMENT, self.encode_impairment().to_owned()));
+        }
+        if let Some(DiskLatency(ms)) = self.disk_latency {
+            pairs.push((DISK_LATENCY, ms.to_string()));
         }
         if self.unlinked.is_some() {
             pairs.push((UNLINKED, self.encode_unlinked()));
@@ -318,6 +325,7 @@ impl MemberMetadata {
                 .filter(|it| (1..=ZONE_BYTES_MAX).contains(&it.len()))
                 .map(Arc::from),
             impairment: value_of(IMPAIRMENT).and_then(Impairment::parse),
+            disk_latency: value_of(DISK_LATENCY).and_then(|ms| ms.parse().ok()).map(DiskLatency),
             // Workers can only be given an IPv4 address, so any other value is ignored.
             gatewayworker: value_of(GATEWAYWORKER).and_then(|address| address.parse().ok()),
             redis: value_of(REDIS).filter(|it| it.len() <= ADDRESS_BYTES_MAX).map(str::to_owned),

@@ -3,6 +3,7 @@
 //! gossip which members are on standby, so all have the same view. A member on standby owns no slots, but serves its
 //! clients and counts towards quorums. Pure.
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::snapshot::LiveMember;
 use crate::mutant::{Rule, is_disabled};
@@ -22,10 +23,16 @@ const PROBATION_MS_MAX: u64 = 480_000;
 /// Trouble within this time after a return is a relapse.
 const RELAPSE_WINDOW_MS: u64 = 600_000;
 
+/// A disk is slow if its writes take at least this long, and this many times as long as those of most peers.
+const SLOW_DISK_MS: u32 = 256;
+const SLOW_DISK_FACTOR: u32 = 8;
+/// Faster disks all report this latency, so that their gossip doesn't change.
+const DISK_LATENCY_MS_MIN: u32 = 32;
+
 /// Why a node should own no slots. The most urgent reason comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Impairment {
-    /// It acknowledges only what is on its disk, and writes hang or fail.
+    /// It acknowledges only what is on its disk, and writes hang, fail or are far slower than on its peers.
     Disk,
     /// Its process stalls so often that it hardly serves.
     Stalls,
@@ -62,11 +69,35 @@ impl Impairment {
     }
 }
 
+/// How long a write to a node's disk takes, in milliseconds. It is rounded up to a power of two.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct DiskLatency(pub(super) u32);
+
+impl DiskLatency {
+    /// Rounds a measured time.
+    pub fn of(duration: Duration) -> Self {
+        let ms = u16::try_from(duration.as_millis()).unwrap_or(u16::MAX);
+        Self(u32::from(ms).next_power_of_two().max(DISK_LATENCY_MS_MIN))
+    }
+
+    /// Whether this disk is slow beside those of the `peers`. If they are all slow, no slot would gain from a move.
+    pub(super) fn is_slow(self, peers: &[Arc<LiveMember>]) -> bool {
+        let storing = peers.iter().filter(|peer| peer.metadata.weight > 0);
+        let mut others = Vec::from_iter(storing.filter_map(|peer| peer.metadata.disk_latency));
+        others.sort_unstable();
+
+        let median = others.get(others.len() / 2);
+        self.0 >= SLOW_DISK_MS && median.is_some_and(|it| self.0 / SLOW_DISK_FACTOR >= it.0)
+    }
+}
+
 /// The health of this node, which membership can't observe itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LocalHealth {
     /// Whether acknowledgements wait for a disk whose writes hang or fail.
     pub is_disk_blocked: bool,
+    /// The latency of that disk, if acknowledgements wait for one.
+    pub disk_latency: Option<DiskLatency>,
     /// Whether the node still lacks replicas of the slots that it will get back.
     pub is_catching_up: bool,
 }

@@ -11,6 +11,11 @@ use orbweb_protocol::ids::NodeName;
 use orbweb_runtime::metrics::{Counter, Encoder, Metrics, gauge};
 use orbweb_runtime::tasks::lock;
 
+/// A disk's latency is that of the fastest of this many last writes, so that a single slow one doesn't count.
+const LATENCY_SAMPLES: usize = 4;
+/// A larger write says more about the load of a node than about its disk.
+const SAMPLE_BYTES_MAX: u64 = 1 << 20;
+
 /// The result of the last write.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 enum LastWrite {
@@ -34,6 +39,8 @@ pub struct DiskHealth {
     last_write: watch::Sender<LastWrite>,
     /// Whether the current or the last write has taken so long that requests which wait for it may time out.
     is_slow: AtomicBool,
+    /// The durations of the last small writes.
+    write_times: Mutex<[Duration; LATENCY_SAMPLES]>,
     /// The cluster time at which the disk was last up to date.
     synced_ms: AtomicU64,
     stats: DiskStats,
@@ -55,6 +62,7 @@ impl DiskHealth {
             sync_interval,
             last_write: watch::Sender::default(),
             is_slow: AtomicBool::new(false),
+            write_times: Mutex::default(),
             synced_ms: AtomicU64::new(0),
             stats: DiskStats::default(),
             restore_blocker: Mutex::default(),
@@ -86,6 +94,20 @@ impl DiskHealth {
     /// Records whether a write is slow.
     pub fn set_slow(&self, is_slow: bool) {
         self.is_slow.store(is_slow, Ordering::Relaxed);
+    }
+
+    /// Records how long a successful write has taken.
+    pub fn record_write(&self, bytes: u64, duration: Duration) {
+        if (1..=SAMPLE_BYTES_MAX).contains(&bytes) {
+            let mut times = lock(&self.write_times);
+            times.rotate_left(1);
+            times[LATENCY_SAMPLES - 1] = duration;
+        }
+    }
+
+    /// How long a write takes at least, if acknowledgements wait for this disk.
+    pub fn latency(&self) -> Option<Duration> {
+        lock(&self.write_times).iter().copied().min().filter(|_| self.sync_interval.is_zero())
     }
 
     /// Whether acknowledgements wait for this disk, and its writes are slow or fail.

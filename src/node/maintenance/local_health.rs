@@ -6,7 +6,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
 use orbweb_delivery::event::StateMachineStatus;
-use orbweb_membership::standby::LocalHealth;
+use orbweb_membership::standby::{DiskLatency, LocalHealth};
 use orbweb_runtime::timer::Timer;
 use orbweb_storage::health::DiskHealth;
 
@@ -26,6 +26,7 @@ pub(crate) async fn report(
         let status = status.load();
         let health = LocalHealth {
             is_disk_blocked: disk.as_ref().is_some_and(|disk| disk.blocks_acknowledgements()),
+            disk_latency: disk.as_ref().and_then(|disk| disk.latency()).map(DiskLatency::of),
             is_catching_up: status.is_catching_up,
         };
         membership.send_if_modified(|previous| std::mem::replace(previous, health) != health);

@@ -452,6 +452,7 @@ impl Persistence {
         write: impl FnOnce(&mut DiskLog<BoxedLogFiles>) -> Result<(), WriteError> + Send + 'static,
     ) -> Option<WriteOutcome> {
         let (sender, receiver) = oneshot::channel();
+        let (started_at, bytes_before) = (tokio::time::Instant::now(), log.written_bytes());
         let job = move || {
             let written = write(&mut log);
             let _closed = sender.send((log, written));
@@ -466,6 +467,7 @@ impl Persistence {
             done.await;
         }
         let (log, written) = receiver.await.ok()?;
+        self.health.record_write(log.written_bytes() - bytes_before, started_at.elapsed());
         match &written {
             Ok(()) if self.health.record_success() => tracing::info!("data.written_again"),
             Ok(()) => {}

@@ -12,6 +12,7 @@ fn sample_metadata() -> MemberMetadata {
         state: MemberState::Up,
         zone: None,
         impairment: None,
+        disk_latency: None,
         links: vec![NameHash(3), NameHash(0xffff_fff0)],
         unlinked: None,
         member_digest: None,

@@ -3,7 +3,8 @@ use super::Impairment::{Disk, Probation, Stalls};
 use super::*;
 use crate::fixtures::{live_member, snapshot_of};
 
-const WELL: LocalHealth = LocalHealth { is_disk_blocked: false, is_catching_up: false };
+const WELL: LocalHealth =
+    LocalHealth { is_disk_blocked: false, disk_latency: None, is_catching_up: false };
 
 /// The indexes of the members on standby.
 fn standby(impairments: &[Option<Impairment>]) -> Vec<u128> {
@@ -21,6 +22,22 @@ fn no_more_members_go_on_standby_than_are_healthy() {
     assert_eq!(standby(&[None, Some(Stalls), None]), [1]);
     assert_eq!(standby(&[Some(Probation), Some(Stalls), Some(Disk), None]), [2]);
     assert!(standby(&[Some(Stalls); 3]).is_empty());
+}
+
+#[test]
+fn a_disk_is_slow_only_beside_much_faster_ones() {
+    let latency = |ms| DiskLatency::of(Duration::from_millis(ms));
+    let is_slow = |own, peers: &[u64]| {
+        let peer = |(index, ms): (u128, &u64)| {
+            let mut member = live_member(&format!("n{index}"), index);
+            member.metadata.disk_latency = Some(latency(*ms));
+            Arc::new(member)
+        };
+        latency(own).is_slow(&Vec::from_iter((0..).zip(peers).map(peer)))
+    };
+
+    assert!(is_slow(400, &[3, 5]) && is_slow(400, &[3, 5, 400]));
+    assert!(!is_slow(400, &[3, 300]) && !is_slow(100, &[1, 1]) && !is_slow(400, &[]));
 }
 
 #[test]
