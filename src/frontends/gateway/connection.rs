@@ -59,6 +59,9 @@ pub(super) struct Connection<S> {
     last_command_at: u64,
     pub(super) queue_flags: QueueFlags,
     pub(super) closing: bool,
+    /// Whether the node has closed it only to move its client elsewhere. The client's commands then run until its own
+    /// close frame arrives, although they get no replies.
+    pub(super) is_migrating: bool,
     /// Set when a draining node has selected the connection for closing. It may stay open briefly for outstanding
     /// replies.
     pub(super) draining: Option<Box<DrainDeadlines>>,
@@ -90,8 +93,8 @@ pub(super) struct QueueFlags {
 /// The deadlines, in ticks, of a connection that a draining node is closing.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DrainDeadlines {
-    /// From this tick on, the shard accepts no commands. Otherwise a client that always has one in flight would never
-    /// be closed.
+    /// From this tick on, the shard reads no commands until it has closed the connection. Otherwise a client that always
+    /// has one in flight would never be closed.
     pub(super) stop_commands_at: u64,
     /// At this tick, the connection is closed even if replies are outstanding.
     pub(super) close_at: u64,
@@ -140,6 +143,7 @@ impl<S: Socket> Connection<S> {
             last_command_at: now,
             queue_flags: QueueFlags::default(),
             closing: false,
+            is_migrating: false,
             draining: None,
             discard_input: wire.is_streaming_response(),
             reader: None,

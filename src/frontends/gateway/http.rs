@@ -18,6 +18,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use rustix::io::Errno;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -69,8 +70,13 @@ pub(super) struct HttpServer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClientAddress(pub IpAddr);
 
-/// Accepts connections until the server is closed. Requests in progress still get their responses.
-pub(super) async fn serve<L: Listener>(mut listener: L, server: Arc<HttpServer>) {
+/// Accepts connections until the server is closed. Requests in progress still get their responses. `runtime`
+/// picks where each connection is served.
+pub(super) async fn serve<L: Listener>(
+    mut listener: L,
+    server: Arc<HttpServer>,
+    runtime: impl Fn() -> Handle,
+) {
     let mut reserved = reserve_fd();
     loop {
         let accepted = tokio::select! {
@@ -83,6 +89,8 @@ pub(super) async fn serve<L: Listener>(mut listener: L, server: Arc<HttpServer>)
             Ok((io, from)) => match server.connections.admit(from.ip()).await {
                 Some(tracked) => {
                     let tls_error = L::tls_error(&io);
+                    let runtime = runtime();
+                    let _entered = runtime.enter();
                     tasks::spawn_isolated(serve_connection(
                         io,
                         tls_error,

@@ -60,6 +60,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use axum::Router;
 use thiserror::Error;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use orbweb_client::mailbox::{EngineSender, ShardReceiver, ShardSender};
@@ -191,7 +192,7 @@ impl<L: Listener> Gateway<L> {
         let rules = Arc::new(config.into_rules()?);
         let stats = Arc::new(GatewayStats::new(rules.refusals.clone()));
         let (alive, stopped) = mpsc::channel(1);
-        let mut shards = Vec::new();
+        let (mut shards, mut runtimes) = (Vec::new(), Vec::new());
         for (n, mailbox) in (0..).zip(mailboxes) {
             let (commands_tx, commands_rx) = mpsc::channel(ACCEPT_QUEUE_LEN);
             shards.push(commands_tx);
@@ -206,16 +207,18 @@ impl<L: Listener> Gateway<L> {
                 load: loads.get(usize::from(n)),
                 rebalancer: rebalancer.clone(),
             };
-            match threads.runs_locally(n) {
-                true => run_locally(parts, alive.clone()),
-                false => run_on_thread(parts, linger, alive.clone())?,
+            if threads.runs_locally(n) {
+                run_locally(parts, alive.clone());
+                runtimes.push(Handle::current());
+            } else {
+                runtimes.push(run_on_thread(parts, linger, alive.clone())?);
             }
         }
         let frontend = Frontend::<L> {
             permits: ConnectionPermits::new(rules.limits.connections_max),
             stats: stats.clone(),
-            dispatch: Box::new(dispatcher(shards.clone(), loads)),
-            is_overloaded: Box::new(overload_check(shards.clone(), engine)),
+            dispatch: Box::new(dispatcher(shards.clone(), loads.clone())),
+            is_overloaded: Box::new(overload_check(shards.clone(), loads.clone(), engine)),
             command_sink: command_sink(shards.clone()),
             forwarder,
             rules: ArcSwap::new(rules.clone()),
@@ -235,7 +238,11 @@ impl<L: Listener> Gateway<L> {
             Self { shards, stats, frontend: Arc::new(frontend), rebalancer, servers, stopped };
         gateway.set_trusted_proxies(&rules.proxies);
         gateway.set_routes(routes);
-        gateway.listen(clients, admin);
+        gateway.listen(clients, admin, move || match threads {
+            // The caller's one thread would do all handshakes, and it also runs the engine.
+            Threads::FirstShared => runtimes[loads.by_preference()[0]].clone(),
+            Threads::Dedicated | Threads::Shared => Handle::current(),
+        });
         Ok(gateway)
     }
 
@@ -247,10 +254,15 @@ impl<L: Listener> Gateway<L> {
         }
     }
 
-    fn listen(&self, clients: L, admin: Option<L>) {
-        tasks::spawn_background("client listener", http::serve(clients, self.servers.0.clone()));
+    /// `runtime` picks where the next client's TLS handshake and HTTP requests run.
+    fn listen(&self, clients: L, admin: Option<L>, runtime: impl Fn() -> Handle + Send + 'static) {
+        let serve = http::serve(clients, self.servers.0.clone(), runtime);
+        tasks::spawn_background("client listener", serve);
         if let Some((listener, server)) = admin.zip(self.servers.1.clone()) {
-            tasks::spawn_background("admin listener", http::serve(listener, server));
+            tasks::spawn_background(
+                "admin listener",
+                http::serve(listener, server, Handle::current),
+            );
         }
     }
 
@@ -391,16 +403,19 @@ fn command_sink<T: Transport>(shards: Vec<mpsc::Sender<ShardCommand<T>>>) -> Com
     })
 }
 
-/// Returns a function that checks whether the node is overloaded with admitted clients: either all shards or the state
-/// machines have long queues. Each new client sends a request to the state machines.
+/// Returns a function that checks whether the node is overloaded with admitted clients: their subscriptions wait, or
+/// all shards or the state machines have long queues.
 fn overload_check<T: Transport>(
     shards: Vec<mpsc::Sender<ShardCommand<T>>>,
+    loads: ShardLoads,
     engine: EngineSender,
 ) -> impl Fn() -> bool + Send + Sync {
     move || {
         let is_backlogged =
             |shard: &mpsc::Sender<ShardCommand<T>>| shard.capacity() < ACCEPT_QUEUE_LEN / 2;
-        engine.queued() > STATE_MACHINE_QUEUE_MAX || shards.iter().all(is_backlogged)
+        loads.is_behind()
+            || engine.queued() > STATE_MACHINE_QUEUE_MAX
+            || shards.iter().all(is_backlogged)
     }
 }
 
@@ -412,22 +427,21 @@ fn run_locally<T: Transport>(parts: ShardParts<T>, alive: mpsc::Sender<()>) {
     });
 }
 
-/// Runs a shard on a dedicated thread.
+/// Runs a shard on a dedicated thread, and returns its runtime.
 fn run_on_thread<T: Transport>(
     parts: ShardParts<T>,
     linger: Duration,
     alive: mpsc::Sender<()>,
-) -> io::Result<()> {
+) -> io::Result<Handle> {
     let name = format!("shard-{}", parts.id.0);
     let (started_tx, started_rx) = sync_channel(1);
     tasks::spawn_critical_thread(name, move || {
-        let (runtime, error) = match linger::runtime(linger) {
-            Ok(runtime) => (Some(runtime), None),
-            Err(error) => (None, Some(error)),
-        };
-        let _sent = started_tx.send(error.map_or(Ok(()), Err));
-        if let Some(runtime) = runtime {
-            runtime.block_on(parts.run());
+        match linger::runtime(linger) {
+            Ok(runtime) => {
+                let _sent = started_tx.send(Ok(runtime.handle().clone()));
+                runtime.block_on(parts.run());
+            }
+            Err(error) => drop(started_tx.send(Err(error))),
         }
         drop(alive);
     })?;

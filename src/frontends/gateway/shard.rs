@@ -37,6 +37,7 @@ mod large_channels;
 mod latency;
 mod members;
 mod outgoing;
+mod pacer;
 mod pending_members;
 mod queries;
 mod read;
@@ -255,6 +256,7 @@ impl<S: Socket> Shard<S> {
                 }
             }
         }
+        self.send_paced();
         self.request_pages();
         self.send_resubscribes();
         self.write_batch();
@@ -266,6 +268,10 @@ impl<S: Socket> Shard<S> {
             self.handle_receipt_reply(number, &reply);
             return self.handle_member_reply(number, &reply);
         };
+        if expected_reply.is_subscription() {
+            self.requests.pacer.record_reply(number, tokio::time::Instant::now());
+        }
+
         let is_large = LargeReads::applies_to(&expected_reply);
         let bytes_before = if is_large { self.connections.reply_bytes(key) } else { 0 };
         let mut latency_us = None;
@@ -309,7 +315,7 @@ impl<S: Socket> Shard<S> {
         }
     }
 
-    /// Calls a session and applies its effects. Does nothing if the connection is closing.
+    /// Calls a session and applies its effects. Does nothing if the connection's commands no longer run.
     fn with_session(
         &mut self,
         key: ConnectionKey,
@@ -317,7 +323,7 @@ impl<S: Socket> Shard<S> {
     ) {
         let rules = self.rules.clone();
         let ctx = Context::new(&rules);
-        if let Some(connection) = self.connections.get_open(key) {
+        if let Some(connection) = self.connections.get_running(key) {
             let mut effects = connection.new_effects();
             call(&mut connection.session, ctx, &mut effects);
             self.apply_effects(key, effects, ctx);
@@ -332,6 +338,13 @@ impl<S: Socket> Shard<S> {
                 self.requests.send(connection, outbound, ctx, &mut effects);
             }
         }
+        if connection.closing {
+            // Nothing may follow the close frame.
+            effects.replies.clear();
+            effects.subscribed.clear();
+            effects.inbox_position = None;
+        }
+
         let (mut pending_members, mut unannounced_leaves) = (Vec::new(), Vec::new());
         for channel in &effects.unsubscribed {
             if let Some(sse_cursor) = &mut connection.session.sse_cursor {
@@ -400,7 +413,7 @@ impl<S: Socket> Shard<S> {
             }
             Some(code) => self.close(key, code, &effects.close_reason),
             None if effects.connected => self.handle_connected(key),
-            None if is_drained => self.close(key, DisconnectCode::Shutdown, ""),
+            None if is_drained => self.migrate(key, DisconnectCode::Shutdown),
             None => {}
         }
     }

@@ -15,6 +15,8 @@ const BUSY_PERCENT: u128 = 50;
 pub(super) struct ShardLoad {
     connections: AtomicUsize,
     busy: AtomicBool,
+    /// Whether the subscriptions of its clients wait so long that the node should accept no more.
+    behind: AtomicBool,
     /// Whether the shard has its own thread. Only then does its CPU utilization count.
     has_own_thread: bool,
     /// The total number of shards.
@@ -22,7 +24,7 @@ pub(super) struct ShardLoad {
 }
 
 /// The loads of all shards, by shard index.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct ShardLoads {
     shards: Vec<Arc<ShardLoad>>,
     clients_per_shard: Option<usize>,
@@ -44,6 +46,11 @@ impl ShardLoads {
 
     pub(super) fn get(&self, shard: usize) -> Arc<ShardLoad> {
         self.shards[shard].clone()
+    }
+
+    /// Whether subscriptions queue up. All shards wait for the same engine and owners, so one is enough.
+    pub(super) fn is_behind(&self) -> bool {
+        self.shards.iter().any(|load| load.behind.load(Ordering::Relaxed))
     }
 
     /// All shard indexes, starting with the best one for the next client.
@@ -72,6 +79,10 @@ impl ShardLoad {
     /// Counts a client that has disconnected.
     pub(super) fn remove_connection(&self) {
         self.connections.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_behind(&self, is_behind: bool) {
+        self.behind.store(is_behind, Ordering::Relaxed);
     }
 
     /// A sampler for the calling thread, which must be the shard's. `None` if all shards share one thread.

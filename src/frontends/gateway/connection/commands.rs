@@ -178,7 +178,9 @@ impl<S> Connection<S> {
         let has_pending = !self.deferred.is_empty()
             || self.blocked_command_bytes() > limits.buffered_command_bytes();
         // If input is discarded, commands arrive through the emulation endpoint.
-        (has_pending && !self.discard_input) || !self.is_within_command_rate(now, limits)
+        let awaits_close = !self.accepts_commands(now);
+        (has_pending || awaits_close) && !self.discard_input
+            || !self.is_within_command_rate(now, limits)
     }
 
     /// Whether so many replies are queued that the client must read some before its commands are read.

@@ -46,6 +46,13 @@ pub(crate) enum ExpectedReply {
     Small(u32),
 }
 
+impl ExpectedReply {
+    /// Whether the reply starts a subscription.
+    pub(crate) fn is_subscription(&self) -> bool {
+        matches!(self, Self::Subscribe(_) | Self::ServerSide { .. })
+    }
+}
+
 /// A subscribe command that is waiting for the state machines.
 #[derive(Debug)]
 pub(crate) struct PendingSubscribe {

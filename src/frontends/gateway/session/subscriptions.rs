@@ -98,6 +98,11 @@ impl ClientSubscriptions {
         }
     }
 
+    /// The channels of all subscriptions, in any state.
+    pub(crate) fn channels(&self) -> impl Iterator<Item = &Channel> {
+        self.all.iter().map(|(channel, _)| channel)
+    }
+
     /// Allocates the number of a new attempt.
     pub(super) fn next_attempt(&mut self) -> u64 {
         self.attempts += 1;

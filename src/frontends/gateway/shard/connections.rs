@@ -46,6 +46,11 @@ impl<S> Connections<S> {
         self.get_mut(key).filter(|connection| !connection.closing)
     }
 
+    /// Returns a connection if its commands still run.
+    pub(super) fn get_running(&mut self, key: ConnectionKey) -> Option<&mut Connection<S>> {
+        self.get_mut(key).filter(|connection| !connection.closing || connection.is_migrating)
+    }
+
     pub(super) fn remove(&mut self, key: ConnectionKey) -> Option<Box<Connection<S>>> {
         self.get_mut(key)?;
         self.slab.try_remove(key.index)

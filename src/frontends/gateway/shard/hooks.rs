@@ -45,13 +45,15 @@ impl<S: Socket> Shard<S> {
     /// Executes a suspended command again, with its hook response. Then executes the commands queued behind it, if no
     /// other command is pending.
     fn replay_command(&mut self, key: ConnectionKey, number: u32, response: HookResult) {
-        let Some(connection) = self.connections.get_open(key) else { return };
+        let Some(connection) = self.connections.get_running(key) else { return };
         let Some(command) = connection.session.hooks.resume(number, response) else {
             return;
         };
         self.handle_resumed_commands(key, &command);
-        let queued =
-            self.connections.get_open(key).map(|connection| connection.session.hooks.take_queued());
+        let queued = self
+            .connections
+            .get_running(key)
+            .map(|connection| connection.session.hooks.take_queued());
         if let Some(queued) = queued.filter(|queued| !queued.is_empty()) {
             self.handle_resumed_commands(key, &queued);
         }

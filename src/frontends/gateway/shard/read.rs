@@ -138,11 +138,8 @@ impl<S: Socket> Shard<S> {
             self.handle_close(key, code);
             return Flow::Stop;
         }
-        let now = self.wheel.now();
-        let Some(connection) = self.connections.get_open(key).filter(|it| it.accepts_commands(now))
-        else {
-            // The connection is closing or about to close. Only the client's close frame matters. Any other frame raced
-            // with the close, and the shard ignores it.
+        let Some(connection) = self.connections.get_running(key) else {
+            // Only the client's close frame matters. Any other frame raced with the close, and the shard ignores it.
             return Flow::Continue;
         };
         match (incoming, connection.wire.uncompressed()) {
@@ -162,6 +159,7 @@ impl<S: Socket> Shard<S> {
                 };
                 self.refuse(key, DisconnectCode::InappropriateProtocol, Cause::Protocol, reason);
             }
+            (Incoming::Ping(_) | Incoming::Pong, _) if connection.closing => {}
             (Incoming::Ping(payload), _) => {
                 self.count_frame(key);
                 self.push_reply(key, ws::pong(payload));
@@ -210,7 +208,7 @@ impl<S: Socket> Shard<S> {
     ) -> usize {
         let rules = self.rules.clone();
         let ctx = Context::new(&rules);
-        let Some(connection) = self.connections.get_open(key) else { return frame.len() };
+        let Some(connection) = self.connections.get_running(key) else { return frame.len() };
         let mut effects = connection.new_effects();
         let progress =
             connection.process_commands(frame, commands, &mut self.wheel, ctx, &mut effects);

@@ -2,11 +2,16 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
+use tokio::time::Instant;
+
+use super::Shard;
+use super::pacer::{Pacer, Priority, Turn};
 use crate::connection::{Connection, ConnectionKey};
 use crate::large_reads::LargeReads;
 use crate::refusals::Cause;
 use crate::rules::Rules;
 use crate::session::{Context, Effects, ExpectedReply, OutboundRequest};
+use crate::socket::Socket;
 use crate::stats::GatewayStats;
 use orbweb_client::mailbox::EngineSender;
 use orbweb_delivery::event::{Event, Reply, Request, RequestId, RequestKind, ShardId};
@@ -24,6 +29,7 @@ pub(super) struct StateMachineClient {
     /// The requests that are waiting for a reply, by request number.
     pub(super) pending: HashMap<u64, (ConnectionKey, ExpectedReply)>,
     last_request_number: u64,
+    pub(super) pacer: Pacer<OutboundRequest>,
     /// Notifications that must not be lost but didn't fit in the mailbox. While any are queued, the shard sends no new
     /// requests, so their number is bounded by the number of subscriptions.
     unsent: VecDeque<Request>,
@@ -39,6 +45,7 @@ impl StateMachineClient {
             stats,
             pending: HashMap::new(),
             last_request_number: 0,
+            pacer: Pacer::new(),
             unsent: VecDeque::new(),
             publish_latencies: DurationHistogram::default(),
         }
@@ -66,8 +73,8 @@ impl StateMachineClient {
         }
     }
 
-    /// Sends a client's request. A request for a large reply (history or presence) may wait until the client has read
-    /// earlier ones.
+    /// Sends a client's request. A subscription may wait for those of other clients. A request for a large reply (history
+    /// or presence) may wait until the client has read earlier ones.
     pub(super) fn send<S>(
         &mut self,
         connection: &mut Connection<S>,
@@ -75,6 +82,20 @@ impl StateMachineClient {
         ctx: Context<'_>,
         effects: &mut Effects,
     ) {
+        // The requests of a client for one channel keep their order.
+        if let Some(earlier) = self.pacer.take(connection.key, &outbound.channel)
+            && !connection.closing
+        {
+            self.send_now(connection, earlier, ctx, effects);
+        }
+
+        if self.pacer.is_full()
+            && let Some(priority) = priority_of(&outbound, connection)
+        {
+            let channel = outbound.channel.clone();
+            return self.pacer.push(connection.key, channel, outbound, priority, Instant::now());
+        }
+
         if !outbound.expected_reply.as_ref().is_some_and(LargeReads::applies_to) {
             return self.send_now(connection, outbound, ctx, effects);
         }
@@ -152,6 +173,9 @@ impl StateMachineClient {
             return self.notify(channel, options, request_kind);
         };
         if let Some(number) = self.try_send(channel, options, request_kind) {
+            if expected_reply.is_subscription() {
+                self.pacer.record_sent(number, Instant::now());
+            }
             self.pending.insert(number, (connection.key, expected_reply));
             return;
         }
@@ -162,5 +186,43 @@ impl StateMachineClient {
         }
         let busy = Reply::Failed(ErrorCode::TooManyRequests);
         connection.session.handle_reply(expected_reply, busy, ctx, effects);
+    }
+}
+
+/// The priority of a request that may be paced. The backend's own subscriptions aren't: its call returns once the shard has
+/// passed them on.
+fn priority_of<S>(outbound: &OutboundRequest, connection: &Connection<S>) -> Option<Priority> {
+    match outbound.expected_reply {
+        Some(ExpectedReply::Subscribe(_)) => Some(Priority::Connected),
+        Some(ExpectedReply::ServerSide { .. }) if connection.session.is_connecting() => {
+            let is_first = outbound.channel.inbox_user().is_some();
+            Some(if is_first { Priority::Login } else { Priority::Connected })
+        }
+        _ => None,
+    }
+}
+
+impl<S: Socket> Shard<S> {
+    /// Sends the subscriptions whose turn has come, and refuses those that have waited too long.
+    pub(super) fn send_paced(&mut self) {
+        if !self.requests.pacer.has_waiting() {
+            return;
+        }
+
+        let rules = self.rules.clone();
+        let (ctx, now) = (Context::new(&rules), Instant::now());
+        while let Some(Turn { key, request, has_expired }) = self.requests.pacer.next(now) {
+            let Some(connection) = self.connections.get_open(key) else { continue };
+            let mut effects = connection.new_effects();
+            if !has_expired {
+                self.requests.send_now(connection, request, ctx, &mut effects);
+            } else if let Some(expected_reply) = request.expected_reply {
+                rules.refusals.record(Cause::Busy, || "too many clients subscribe at once".into());
+                let busy = Reply::Failed(ErrorCode::TooManyRequests);
+                connection.session.handle_reply(expected_reply, busy, ctx, &mut effects);
+            }
+            self.apply_effects(key, effects, ctx);
+        }
+        self.load.set_behind(self.requests.pacer.is_behind(now));
     }
 }

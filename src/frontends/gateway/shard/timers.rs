@@ -18,6 +18,7 @@ pub(super) const CLOSE_WAIT_TICKS: u64 = 2 * TICKS_PER_SECOND;
 impl<S: Socket> Shard<S> {
     pub(super) fn handle_tick(&mut self) {
         self.requests.flush();
+        self.send_paced();
         self.stats.publish_latency.merge_from(&mut self.requests.publish_latencies);
         self.stats.delivery_latency.merge_from(&mut self.queue.latency.latencies);
         let due = self.wheel.advance();
@@ -42,11 +43,11 @@ impl<S: Socket> Shard<S> {
         self.resubscribes.refill_budget();
         self.send_resubscribes();
         for key in self.drainer.next_to_drain(&mut self.connections, now) {
-            self.close(key, DisconnectCode::Shutdown, "");
+            self.migrate(key, DisconnectCode::Shutdown);
         }
         for key in self.drainer.next_to_migrate(&self.connections, &self.rules, now) {
             self.stats.moved.add(1);
-            self.close(key, DisconnectCode::ForceReconnect, "");
+            self.migrate(key, DisconnectCode::ForceReconnect);
         }
         self.unsent.sweep();
         self.shed_load();

@@ -169,6 +169,15 @@ impl<S: Socket> Shard<S> {
         self.close_with(key, code.code(), &code.close_reason(reason));
     }
 
+    /// Closes a connection so that its client moves to another node. The client may have sent commands that are still on
+    /// their way, so its session lasts until it has closed, too.
+    pub(super) fn migrate(&mut self, key: ConnectionKey, code: DisconnectCode) {
+        let Some(connection) = self.connections.get_open(key) else { return };
+        connection.is_migrating = connection.session.is_connected() && !connection.discard_input;
+        self.close(key, code, "");
+        self.resume(key);
+    }
+
     pub(super) fn close_with(&mut self, key: ConnectionKey, code: u16, reason: &str) {
         let Some(connection) = self.connections.get_open(key) else { return };
         if is_incident(code, reason) {
@@ -181,7 +190,18 @@ impl<S: Socket> Shard<S> {
         tracing::debug!(parent: &span::client(connection.session.info.client), code, reason, "connection.close");
         connection.arm_timer(&mut self.wheel, &self.rules);
         self.queue.push(connection);
-        self.close_session(key);
+        match connection.is_migrating {
+            true => self.stop_deliveries(key),
+            false => self.close_session(key),
+        }
+    }
+
+    /// Ends the deliveries to a connection, which keeps its permissions as a subscriber.
+    fn stop_deliveries(&mut self, key: ConnectionKey) {
+        self.report_last_receipt(key);
+        self.with_session(key, |session, _, effects| {
+            effects.unsubscribed.extend(session.subscriptions.channels().cloned());
+        });
     }
 
     /// Handles the client's close frame, which may be the response to the gateway's.

@@ -514,6 +514,23 @@ async fn a_drain_spreads_closes_with_3001_over_its_duration() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_drain_runs_the_commands_that_arrive_before_the_clients_close() {
+    run(config(), async |harness| {
+        let mut client = harness.connect("u").await;
+        client.request(json!({"id": 2, "subscribe": {"channel": "chat:a"}})).await;
+        let clients = async {
+            assert_eq!(client.closed().await, 3001);
+            client.send(json!({"id": 3, "publish": {"channel": "chat:a", "data": 1}})).await;
+            client.send_frame(0x88, &3001u16.to_be_bytes()).await;
+        };
+        tokio::join!(clients, harness.gateway.drain(Duration::ZERO));
+        assert_eq!(harness.core.published("chat:a"), 1);
+        harness.gateway.stop().await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_drain_waits_for_a_connections_pending_replies() {
     run(config(), async |harness| {
         let (mut busy, mut idle) = (harness.connect("busy").await, harness.connect("idle").await);
@@ -543,7 +560,7 @@ async fn a_drain_waits_for_a_connections_pending_replies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_drain_accepts_no_command_that_it_cannot_reply_to() {
+async fn a_drain_closes_a_busy_connection_in_time() {
     run(config(), async |harness| {
         let mut client = harness.connect("u").await;
         client.request(json!({"id": 2, "subscribe": {"channel": "chat:a"}})).await;
@@ -559,7 +576,7 @@ async fn a_drain_accepts_no_command_that_it_cannot_reply_to() {
         tokio::join!(clients, harness.gateway.drain(Duration::ZERO));
         assert!((5..8).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
         harness.core.resume();
-        assert_eq!(harness.core.published("chat:a"), 1);
+        assert_eq!(harness.core.published("chat:a"), 2);
         harness.gateway.stop().await;
     })
     .await;
