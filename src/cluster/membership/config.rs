@@ -209,6 +209,7 @@ impl MembershipConfig {
             zone: self.zone.clone(),
             impairment: None,
             disk_latency: None,
+            has_stalled: false,
             headroom: Headroom::Enough,
             gatewayworker: self.gatewayworker,
             redis: self.redis.clone(),

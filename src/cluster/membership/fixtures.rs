@@ -39,6 +39,7 @@ pub fn live_member(name: &str, incarnation: u128) -> LiveMember {
             zone: None,
             impairment: None,
             disk_latency: None,
+            has_stalled: false,
             headroom: Headroom::Enough,
             gatewayworker: None,
             redis: None,

@@ -313,6 +313,9 @@ impl GossipTask {
                 if let Some(latency) = metadata.disk_latency {
                     state.set(metadata::DISK_LATENCY, latency.0);
                 }
+                if metadata.has_stalled != announced.has_stalled {
+                    state.set(metadata::STALLED, metadata.has_stalled);
+                }
                 if metadata.quorum != announced.quorum {
                     let quorum = metadata::quorum::encode(&metadata.quorum);
                     state.set(metadata::quorum::MEMBERSHIP, quorum);

@@ -15,7 +15,7 @@ use super::rejoin_barrier::RejoinBarrier;
 use super::relay::relays;
 use super::seeds::Seeds;
 use super::snapshot::{LiveMember, Snapshot, member_digest, replication_factor};
-use super::standby::{ImpairmentTracker, LocalHealth, choose_standby};
+use super::standby::{ImpairmentTracker, LocalHealth, choose_standby, most_stall};
 use super::versions::VersionTracker;
 use super::view_tracker::{Eligible, ViewTracker};
 use crate::mutant::{Rule, is_disabled};
@@ -340,10 +340,11 @@ impl MemberTracker {
         (metadata.links, metadata.unlinked, metadata.state) = (links, Some(unlinked), inputs.state);
         metadata.layout.clone_from(&self.layout);
         metadata.disk_latency = self.local_health.disk_latency;
+        metadata.has_stalled = self.stall_detector.has_stalled_lately(now);
         // A node that is joining or leaving gets no slots anyway.
         metadata.impairment = match inputs.state {
             MemberState::Up => {
-                let stalls = self.stall_detector.stalls_repeatedly(now);
+                let stalls = self.stall_detector.stalls_repeatedly(now) && !most_stall(others);
                 let mut health = self.local_health;
                 health.is_disk_blocked |= health.disk_latency.is_some_and(|it| it.is_slow(others));
                 self.impairment.observe(now, stalls, health)

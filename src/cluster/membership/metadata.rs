@@ -100,6 +100,8 @@ pub struct MemberMetadata {
     pub impairment: Option<Impairment>,
     /// The latency of its disk, if its acknowledgements wait for one. Release 0.7 doesn't gossip this.
     pub disk_latency: Option<DiskLatency>,
+    /// Whether its process has stalled lately. Release 0.7 doesn't gossip this.
+    pub has_stalled: bool,
     /// Whether it has memory for more data. A member that doesn't gossip this has enough.
     pub headroom: Headroom,
     /// The address at which GatewayWorker's PHP workers reach it, if it serves them.
@@ -171,6 +173,8 @@ const ZONE: &str = "zone";
 pub(super) const IMPAIRMENT: &str = "impaired";
 /// Gossip key of the disk's latency.
 pub(super) const DISK_LATENCY: &str = "disk_ms";
+/// Gossip key of a recent stall.
+pub(super) const STALLED: &str = "stalled";
 /// Gossip key of the cluster's identity.
 pub(super) const CLUSTER: &str = "cluster";
 /// Gossip key of the layout.
@@ -216,6 +220,9 @@ impl MemberMetadata {
         }
         if let Some(DiskLatency(ms)) = self.disk_latency {
             pairs.push((DISK_LATENCY, ms.to_string()));
+        }
+        if self.has_stalled {
+            pairs.push((STALLED, true.to_string()));
         }
         if self.unlinked.is_some() {
             pairs.push((UNLINKED, self.encode_unlinked()));
@@ -326,6 +333,7 @@ impl MemberMetadata {
                 .map(Arc::from),
             impairment: value_of(IMPAIRMENT).and_then(Impairment::parse),
             disk_latency: value_of(DISK_LATENCY).and_then(|ms| ms.parse().ok()).map(DiskLatency),
+            has_stalled: value_of(STALLED) == Some("true"),
             // Workers can only be given an IPv4 address, so any other value is ignored.
             gatewayworker: value_of(GATEWAYWORKER).and_then(|address| address.parse().ok()),
             redis: value_of(REDIS).filter(|it| it.len() <= ADDRESS_BYTES_MAX).map(str::to_owned),

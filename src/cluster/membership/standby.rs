@@ -91,6 +91,13 @@ impl DiskLatency {
     }
 }
 
+/// Whether most `peers` have stalled lately. This node's own stalls then mean that the whole cluster is short of CPU, and
+/// moving its slots would only add work.
+pub(super) fn most_stall(peers: &[Arc<LiveMember>]) -> bool {
+    let storing = || peers.iter().filter(|peer| peer.metadata.weight > 0);
+    2 * storing().filter(|peer| peer.metadata.has_stalled).count() > storing().count()
+}
+
 /// The health of this node, which membership can't observe itself.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LocalHealth {

@@ -21,6 +21,8 @@ const SERIES_GAP_MS: u64 = 300;
 /// before the requests from the start of the series time out.
 const SERIES_STALLS_MIN: u32 = 3;
 const SERIES_MS_MIN: u64 = 2_000;
+/// How long a stall counts as recent. That is longer than gossip takes on a busy machine.
+const LATELY_MS: u64 = 5_000;
 
 /// Detects from the times at which it is called whether this process was stalled.
 #[derive(Clone, Debug)]
@@ -90,6 +92,11 @@ impl StallDetector {
         stalls >= SERIES_STALLS_MIN
             && now.since(began_at) >= SERIES_MS_MIN
             && now < self.outage_grace_until
+    }
+
+    /// Whether this process was stalled at all in the last seconds, however briefly.
+    pub fn has_stalled_lately(&self, now: Millis) -> bool {
+        self.stalled_until > Millis(0) && now < self.stalled_until + LATELY_MS
     }
 
     /// Whether a sudden stall has just ended, during which others may have taken over this node's slots. Until gossip

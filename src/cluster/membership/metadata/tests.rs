@@ -13,6 +13,7 @@ fn sample_metadata() -> MemberMetadata {
         zone: None,
         impairment: None,
         disk_latency: None,
+        has_stalled: false,
         links: vec![NameHash(3), NameHash(0xffff_fff0)],
         unlinked: None,
         member_digest: None,

@@ -41,6 +41,21 @@ fn a_disk_is_slow_only_beside_much_faster_ones() {
 }
 
 #[test]
+fn stalls_are_the_clusters_if_most_peers_have_them() {
+    let most = |stalled: &[bool]| {
+        let peer = |(index, has_stalled): (u128, &bool)| {
+            let mut member = live_member(&format!("n{index}"), index);
+            member.metadata.has_stalled = *has_stalled;
+            Arc::new(member)
+        };
+        most_stall(&Vec::from_iter((0..).zip(stalled).map(peer)))
+    };
+
+    assert!(most(&[true]) && most(&[true, true, false]));
+    assert!(!most(&[]) && !most(&[true, false]));
+}
+
+#[test]
 fn the_probation_doubles_with_each_relapse() {
     let (mut tracker, mut now) = (ImpairmentTracker::default(), Millis(0));
     let mut probation_s_after = |healthy_ms: u64| {
