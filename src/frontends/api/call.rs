@@ -3,14 +3,13 @@ use axum::response::Response;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
-use tokio::time::Instant;
 
 use super::Api;
 use super::concurrency::run_buffered;
 use super::error::ApiError;
 use super::methods::{self, values::authorize_reading, values::with_read_budget};
 use super::params::Params;
-use super::requester::{DEADLINE, REPLY_TIMEOUT};
+use super::requester::with_deadline;
 use super::response::chunked_json;
 use super::results::{ResultReply, to_raw};
 use super::schema::{Bool, FieldSpec, Json, List, Map, optional, required};
@@ -75,10 +74,7 @@ impl Api {
     ) -> Result<Box<RawValue>, ApiError> {
         let authorized = authorize(key, method).and_then(|()| authorize_reading(key, method, body));
         let result = match authorized {
-            Ok(()) => {
-                let deadline = Instant::now() + REPLY_TIMEOUT;
-                DEADLINE.scope(deadline, self.dispatch(method, body)).await
-            }
+            Ok(()) => with_deadline(self.dispatch(method, body)).await,
             Err(error) => Err(error),
         };
 

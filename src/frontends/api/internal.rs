@@ -3,10 +3,9 @@
 use axum::body::Body;
 use bytes::Bytes;
 use serde_json::value::RawValue;
-use tokio::time::Instant;
 
 use super::error::ApiError;
-use super::requester::{DEADLINE, REPLY_TIMEOUT};
+use super::requester::with_deadline;
 use super::{Api, BODY_BYTES_MAX, methods};
 use orbweb_runtime::request_body;
 
@@ -20,7 +19,7 @@ impl Api {
     ) -> Result<Box<RawValue>, ApiError> {
         let Some(_call) = self.drain_state.begin_call() else { return Err(ApiError::Busy) };
         let call = self.dispatch(method, params);
-        let result = DEADLINE.scope(Instant::now() + REPLY_TIMEOUT, call).await;
+        let result = with_deadline(call).await;
         self.record_internal_call(caller, method, result.as_ref().err());
         result
     }

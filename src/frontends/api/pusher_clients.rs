@@ -5,12 +5,11 @@ use std::num::NonZero;
 
 use bytes::Bytes;
 use serde::Serialize;
-use tokio::time::Instant;
 
 use super::Api;
 use super::error::ApiError;
 use super::owners::OwnerClient;
-use super::requester::{DEADLINE, REPLY_TIMEOUT};
+use super::requester::with_deadline;
 use super::schema::*;
 use orbweb_config::{PusherApp, is_signed_channel};
 use orbweb_delivery::event::RequestKind;
@@ -37,7 +36,7 @@ impl Api {
     pub async fn unidentified_clients(&self, prefix: &str) -> Result<BTreeSet<Bytes>, ApiError> {
         let (alias, all) = (Alias::unidentified(prefix), ConnectionSelector::default());
         let listed = self.owners.control_alias(alias, all, ConnectionAction::Count);
-        let clients = DEADLINE.scope(Instant::now() + REPLY_TIMEOUT, listed).await?;
+        let clients = with_deadline(listed).await?;
         Ok(clients.into_iter().collect())
     }
 }

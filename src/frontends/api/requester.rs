@@ -1,5 +1,6 @@
 //! Sends the API's requests to the state machines, and completes them as replies arrive in the API's mailbox. A request
 //! never waits for queue capacity: a busy node refuses it.
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,10 +22,21 @@ const _: () = assert!(PENDING_MAX <= SHARD_MAILBOX_LEN, "the mailbox must fit al
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 task_local! {
     /// The deadline for all replies to one API call, regardless of how many users or channels it names.
-    pub(super) static DEADLINE: Instant;
+    static DEADLINE: Cell<Instant>;
 }
 /// Maximum number of replies that are received from the mailbox at once.
 const RECV_BATCH_LEN: usize = 256;
+
+/// Runs one API call. All of its requests end within [`REPLY_TIMEOUT`].
+pub(super) async fn with_deadline<F: Future>(call: F) -> F::Output {
+    DEADLINE.scope(Cell::new(Instant::now() + REPLY_TIMEOUT), call).await
+}
+
+/// Gives the current call its full time again, because it makes progress.
+pub(super) fn renew_deadline() {
+    let _outside_a_call =
+        DEADLINE.try_with(|deadline| deadline.set(Instant::now() + REPLY_TIMEOUT));
+}
 
 /// The API's request-reply client for the state machines.
 #[derive(Debug)]
@@ -51,7 +63,7 @@ impl Requester {
         options: ChannelOptions,
         kind: RequestKind,
     ) -> Result<Reply, ApiError> {
-        let deadline = DEADLINE.try_with(|deadline| *deadline);
+        let deadline = DEADLINE.try_with(Cell::get);
         let deadline = deadline.unwrap_or_else(|_| Instant::now() + REPLY_TIMEOUT);
         if deadline <= Instant::now() {
             return Err(ApiError::Timeout);
@@ -127,6 +139,22 @@ mod tests {
             .await;
         assert_eq!(result, Err(ApiError::Timeout));
         assert_eq!(requester.pending.callers().fail_all(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_that_makes_progress_outlasts_its_first_deadline() {
+        let (engine, _events) = EngineSender::channel();
+        let (requester, started_at) = (Requester::new(engine, ShardId(9)), Instant::now());
+        let result = with_deadline(async {
+            tokio::time::sleep(REPLY_TIMEOUT).await;
+            renew_deadline();
+            let kind = RequestKind::Read(Query::Presence);
+            requester.request(channel(), ChannelOptions::default(), kind).await
+        });
+        assert_eq!(
+            (result.await, started_at.elapsed()),
+            (Err(ApiError::Timeout), 2 * REPLY_TIMEOUT)
+        );
     }
 
     #[tokio::test]

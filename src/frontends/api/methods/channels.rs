@@ -9,6 +9,7 @@ use crate::content::{CONTENT, MessageWithKeys, PublishFields};
 use crate::error::{ApiError, ErrorBody};
 use crate::owners::{OwnerClient, feature_disabled, unexpected_reply};
 use crate::params::Params;
+use crate::requester::renew_deadline;
 use crate::results::{
     self, CHANGE_RESULT, CLIENT, ChangeResult, Encoded, HistoryResult, PUBLICATION, PUBLISH_RESULT,
     PresenceResult, PublishResult, StatsResult,
@@ -179,7 +180,11 @@ impl Api {
             let message = message.clone();
             async move {
                 match self.publish_to(&channel, skip_history, message).await {
-                    Ok(result) => BroadcastOutcome::Result(result),
+                    Ok(result) => {
+                        // Many large publications take longer than any one request may.
+                        renew_deadline();
+                        BroadcastOutcome::Result(result)
+                    }
                     Err(error) => BroadcastOutcome::Error(error.body()),
                 }
             }
