@@ -261,20 +261,12 @@ pub fn thread_mode(config: &Config) -> Threads {
 /// Returns the number of threads for the mesh and the state machines. Fewer are better: a message passes through
 /// several tasks, and each thread switch costs a wake-up.
 pub fn worker_thread_count(config: &Config) -> usize {
-    match config.worker_threads {
-        0 => default_worker_threads(core_count()),
-        threads => threads.into(),
-    }
+    config.worker_threads.max(1).into()
 }
 
 /// The cores that this process may use.
 pub(super) fn core_count() -> usize {
     available_parallelism().map_or(1, NonZero::get)
-}
-
-/// Worker threads of their own cost each message about three more wake-ups, so only large machines start with them.
-fn default_worker_threads(cores: usize) -> usize {
-    if cores <= 8 { 1 } else { cores / 2 }
 }
 
 impl MeshSockets {

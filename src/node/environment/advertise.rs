@@ -390,7 +390,7 @@ mod tests {
     #[test]
     fn a_machine_without_a_default_route_advertises_its_local_network_address() {
         let own: IpAddr = "10.5.0.1".parse().expect("an address");
-        let local_networks = vec![SocketAddr::new("10.5.0.7".parse().expect("an address"), 9)];
+        let local_networks = [SocketAddr::new("10.5.0.7".parse().expect("an address"), 9)];
         let route = |to: SocketAddr| match to.ip() {
             IpAddr::V4(to) if to.octets().starts_with(&[10, 5, 0]) => Some(own),
             to => Some(to).filter(IpAddr::is_loopback),

@@ -136,8 +136,8 @@ declare_settings! {
         /// follows the measured bandwidth, so it suits long links that lose packets; it is experimental. Nodes may
         /// differ.
         pub congestion_control: CongestionControl;
-        /// Number of threads for the engine, the links, and the Redis and Workerman ports; 0 = 1 with up to 8 cores,
-        /// and else half the cores. With 1, they share the first thread of `client.shards`, which costs the least CPU.
+        /// Number of threads for the engine, the links, and the Redis and Workerman ports; 0 = 1.
+        /// With 1, they share the first thread of `client.shards`, which costs the least CPU.
         /// Raise it if the log event `engine.busy` recommends that. It has no effect if `client.shards` is 1.
         pub worker_threads: u16 = 0 => allowed("a whole number from 0 to 1024"), check(|n| *n <= 1024);
         /// How long a busy client thread waits for more messages, to process them as a batch. With 700us, a message
