@@ -14,10 +14,11 @@ use orbweb_protocol::channel::Channel;
 
 /// How many subscriptions may be in flight: at first, and always.
 const WINDOW_START: usize = 256;
-const WINDOW: RangeInclusive<usize> = 64..=4_096;
+const WINDOW: RangeInclusive<usize> = 32..=4_096;
 /// The window shrinks with each reply that has taken longer, and grows with each faster one while it is the limit.
 const LATENCY_TARGET: Duration = Duration::from_millis(150);
-/// After this time, a subscription leaves the window. It may wait for a failover, and must not hold up other slots.
+/// After this time, a subscription counts as slow, and leaves the window. It may wait for a failover, and must not hold up
+/// other slots.
 const IN_FLIGHT_MAX: Duration = Duration::from_millis(500);
 /// The node accepts no new clients while a subscription has waited this long.
 const DELAY_TARGET: Duration = Duration::from_millis(500);
@@ -98,6 +99,7 @@ impl<T> Pacer<T> {
             && now - *oldest.get() >= IN_FLIGHT_MAX
         {
             oldest.remove();
+            self.resize(self.window - 1);
         }
 
         let has_capacity = self.in_flight.len() < self.window;
@@ -128,10 +130,13 @@ impl<T> Pacer<T> {
 
     pub(super) fn record_reply(&mut self, number: u64, now: Instant) {
         let Some(sent_at) = self.in_flight.remove(&number) else { return };
-        let window = match now - sent_at > LATENCY_TARGET {
+        self.resize(match now - sent_at > LATENCY_TARGET {
             true => self.window - 1,
             false => self.window + usize::from(self.has_waiting()),
-        };
+        });
+    }
+
+    fn resize(&mut self, window: usize) {
         self.window = window.clamp(*WINDOW.start(), *WINDOW.end());
     }
 
@@ -190,6 +195,7 @@ mod tests {
         let mut pacer = with_two_waiting(now);
         assert!(!pacer.is_behind(now) && pacer.is_behind(now + DELAY_TARGET));
         assert!(pacer.next(now + IN_FLIGHT_MAX).is_some_and(|it| !it.has_expired));
+        assert_eq!(pacer.window, *WINDOW.start());
     }
 
     #[test]
