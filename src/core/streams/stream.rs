@@ -9,6 +9,7 @@ mod forks;
 mod merge;
 mod read;
 mod removal;
+mod unknown_beginning;
 
 use std::collections::{HashMap, VecDeque};
 
@@ -399,7 +400,7 @@ impl MemorySize for Box<Stream> {
 
 /// The position of an offset on a branch with this epoch history.
 fn position_in(epoch_history: &[EpochStart], offset: u64) -> Option<Position> {
-    let oldest = || epoch_history.iter().find(|start| !continuation::is_unknown(start.epoch));
+    let oldest = || epoch_history.iter().find(|start| !unknown_beginning::is_unknown(start.epoch));
     let start = epoch_history.iter().rev().find(|start| start.first <= offset).or_else(oldest);
     start.map(|start| Position { epoch: start.epoch, offset })
 }

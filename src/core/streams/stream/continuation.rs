@@ -4,24 +4,12 @@
 //! When a replica returns, the continuation gets its beginning from that. The two are then ordinary branches of one
 //! stream. If none returns, the subscribers may have missed its last publications, and are told so with a gap.
 use super::forks::is_loss_marker;
+use super::unknown_beginning::{UNKNOWN_INDEX, is_unknown};
 use super::{EPOCH_HISTORY_LEN_MAX, Stream};
 use orbweb_protocol::channel::ChannelOptions;
 use orbweb_protocol::ids::{Position, StreamEpoch};
 use orbweb_protocol::peer::{EpochStart, ForkGap, StreamSnapshot};
 use orbweb_protocol::time::Millis;
-
-/// The unknown beginning is the first epoch of a continuation. It has this index, which no change has.
-const UNKNOWN_INDEX: u64 = u64::MAX - 1;
-
-/// Whether an epoch stands for the unknown beginning of a continuation.
-pub(super) fn is_unknown(epoch: StreamEpoch) -> bool {
-    epoch.index == UNKNOWN_INDEX
-}
-
-/// Whether a gap is that of [`Stream::gap_for_lost_beginning`], and a client at this position has been told of it.
-pub(super) fn has_noticed_loss(gap: Position, position: Position) -> bool {
-    is_unknown(gap.epoch) && position.epoch >= StreamEpoch { index: gap.offset, ..gap.epoch }
-}
 
 impl Stream {
     /// Creates a continuation of the stream in which subscribers have this position.

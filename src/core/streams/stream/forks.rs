@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::ops::{Deref, DerefMut};
 
-use super::continuation::has_noticed_loss;
+use super::unknown_beginning::has_noticed_loss;
 use super::{Entry, Stream, position_in};
 use crate::mutant::{Rule, is_disabled};
 pub use lost::is_loss_marker;
