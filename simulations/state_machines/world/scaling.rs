@@ -28,11 +28,11 @@ const PUBLISH_INTERVAL_MS: u64 = 5;
 const GOSSIP_INTERVAL_MS: u64 = 100;
 /// The probability that a node learns the latest changes in a round.
 const GOSSIP_PROBABILITY: f64 = 0.5;
-/// I16: how many frames a node may send for the start, and for any other change.
-const START_FRAMES: FrameLimit = FrameLimit { base: 60, per_node: 7 };
-const CHANGE_FRAMES: FrameLimit = FrameLimit { base: 600, per_node: 8 };
-/// I16: how many claims a change may take, on average for each node. More mean that slots move back and forth.
-const CLAIMS_PER_NODE_MAX: u64 = 3;
+/// I16: the cost of the start, and of any other change.
+const START: CostLimit = CostLimit { frames: 60, frames_per_peer: 7, claims: 3 };
+const CHANGE: CostLimit = CostLimit { frames: 600, frames_per_peer: 8, claims: 3 };
+/// After a partition, an owner also claims the slots again that have diverged.
+const HEAL: CostLimit = CostLimit { claims: CHANGE.claims + 1, ..CHANGE };
 /// Nodes start in this many groups, one per round.
 const GROUPS: usize = 15;
 /// How long a change may take.
@@ -40,11 +40,13 @@ const CONVERGED_WITHIN_MS: u64 = 60_000;
 /// How long both halves take to detect the partition.
 const PARTITION_DETECTION_MS: u64 = 600;
 
-/// A limit on the frames that a node sends, on average.
+/// What a change may cost each node, on average.
 #[derive(Clone, Copy)]
-struct FrameLimit {
-    base: u64,
-    per_node: u64,
+struct CostLimit {
+    frames: u64,
+    frames_per_peer: u64,
+    /// More mean that slots move back and forth.
+    claims: u64,
 }
 
 /// The traffic between nodes.
@@ -130,7 +132,7 @@ pub(crate) fn measure(nodes: usize, seed: u64) -> anyhow::Result<ScalingReport> 
 impl MeasuredCluster {
     fn measure(mut self) -> anyhow::Result<ScalingReport> {
         let nodes = self.world.config.nodes;
-        let start = self.measure_change("start in 15 groups", START_FRAMES, |cluster| {
+        let start = self.measure_change("start in 15 groups", START, |cluster| {
             for number in 0..nodes {
                 cluster.world.start(number, number == 0)?;
                 if number * GROUPS / nodes != (number + 1) * GROUPS / nodes {
@@ -163,23 +165,23 @@ impl MeasuredCluster {
         self.run_for(IDLE_MS)?;
 
         let victim = self.world.up_nodes()[self.world.rng.random_range(0..nodes)];
-        let death = self.measure_change("death of a node", CHANGE_FRAMES, |cluster| {
+        let death = self.measure_change("death of a node", CHANGE, |cluster| {
             cluster.world.remove_node(victim);
             Ok(())
         })?;
         self.run_for(IDLE_MS)?;
-        let join = self.measure_change("join of a node", CHANGE_FRAMES, |it| {
+        let join = self.measure_change("join of a node", CHANGE, |it| {
             it.world.start(nodes, false).map(drop)
         })?;
         self.run_for(IDLE_MS)?;
-        let partition = self.measure_change("partition into halves", CHANGE_FRAMES, |cluster| {
+        let partition = self.measure_change("partition into halves", CHANGE, |cluster| {
             cluster.set_partitioned(true)?;
             cluster.world.advance(cluster.world.now + PARTITION_DETECTION_MS)?;
             cluster.is_partitioned = true;
             Ok(())
         })?;
         self.run_for(IDLE_MS)?;
-        let heal = self.measure_change("end of the partition", CHANGE_FRAMES, |cluster| {
+        let heal = self.measure_change("end of the partition", HEAL, |cluster| {
             cluster.set_partitioned(false)?;
             // Neither half is a majority, so no node has to wait outside the view.
             cluster.is_partitioned = false;
@@ -200,7 +202,7 @@ impl MeasuredCluster {
     fn measure_change(
         &mut self,
         name: &'static str,
-        limit: FrameLimit,
+        limit: CostLimit,
         apply: impl FnOnce(&mut Self) -> anyhow::Result<()>,
     ) -> anyhow::Result<ChangeCost> {
         let (started_at, clock) = (self.world.now, Instant::now());
@@ -217,11 +219,11 @@ impl MeasuredCluster {
                     let nodes = self.world.nodes.len() as u64;
                     let frames = sent.frames / nodes;
                     anyhow::ensure!(
-                        frames <= limit.base + nodes * limit.per_node,
+                        frames <= limit.frames + nodes * limit.frames_per_peer,
                         "I16: the {name} cost each of {nodes} nodes {frames} frames"
                     );
                     anyhow::ensure!(
-                        claims <= nodes * CLAIMS_PER_NODE_MAX,
+                        claims <= nodes * limit.claims,
                         "I16: the {name} took {claims} claims among {nodes} nodes"
                     );
                     return Ok(ChangeCost { name, virtual_ms, claims, sent, wall_ms });
