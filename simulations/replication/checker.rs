@@ -94,7 +94,7 @@ impl Checker {
             Operation::Append => record(&mut seen.items, &[request.number], now),
             Operation::ReadList => {
                 if has_single_faults {
-                    check_current(&seen.items, response)?;
+                    check_current(&seen.items, response, config.list_staleness_ms())?;
                 }
                 // A reader may get an item before any disk has it, and overlapping crashes may then take it.
                 if has_single_faults || config.disks != Disks::Default {
@@ -102,7 +102,7 @@ impl Checker {
                 }
             }
             Operation::Write | Operation::ReadRegister => {
-                check_current(&seen.values, response)?;
+                check_current(&seen.values, response, 0)?;
                 check_order(&mut seen.history, response)?;
                 record(&mut seen.values, numbers, now);
             }
@@ -171,14 +171,16 @@ fn record(seen: &mut BTreeMap<u64, Millis>, numbers: &[u64], now: Millis) {
     }
 }
 
-/// Checks that a response has all that any client had seen before its request.
+/// Checks that a response has all that any client had seen more than `staleness_ms` before its request.
 fn check_current(
     seen: &BTreeMap<u64, Millis>,
     Response { request, numbers }: &Response,
+    staleness_ms: u64,
 ) -> Result<()> {
     let numbers = BTreeSet::from_iter(numbers);
-    let missed =
-        seen.iter().find(|(number, at)| **at < request.started_at && !numbers.contains(number));
+    let missed = seen
+        .iter()
+        .find(|(number, at)| **at + staleness_ms < request.started_at && !numbers.contains(number));
     ensure!(missed.is_none(), "I18: {request:?} misses {missed:?}");
     Ok(())
 }

@@ -1,4 +1,5 @@
 //! The cluster of a run, and the kind of its faults. The seed decides both.
+use orbweb_replication::LEASE_MS;
 use orbweb_replication::SyncPolicy;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -87,6 +88,12 @@ impl Config {
             failure_timeout_ms: pick(rng, &[400, 1_000, 3_000]),
             part_ms: pick(rng, &[5, 100, 400]),
         }
+    }
+
+    /// How old a read of the list may be. A new owner waits for its predecessor's lease only to serve the register, so
+    /// the list is current only if a failure takes longer to detect than a lease lasts.
+    pub(crate) fn list_staleness_ms(&self) -> u64 {
+        if self.failure_timeout_ms < LEASE_MS { LEASE_MS } else { 0 }
     }
 }
 
