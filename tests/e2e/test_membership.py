@@ -9,6 +9,7 @@ import time
 import pytest
 from cent import CentApiResponseError, PublishRequest
 from harness import (
+    API_KEY,
     FAILURE_DETECTION_S,
     Load,
     ProcessExited,
@@ -22,6 +23,7 @@ from harness import (
     time_limit,
     token,
 )
+from harness.node import orbweb
 
 
 @pytest.mark.has_timing
@@ -170,6 +172,11 @@ async def test_an_inbox_of_a_killed_owner_continues_without_a_reconnect(sdk):
             assert len(alice.events.seen("connected")) == 1, "the client had to reconnect"
 
 
+async def give_up(node):
+    """Gives up the data of missing nodes. Until then, it may return with them."""
+    await asyncio.to_thread(orbweb, "give-up-values", "--node", node.http, "--api-key", API_KEY)
+
+
 async def test_without_replication_streams_of_a_killed_owner_report_a_gap(sdk):
     async with cluster(3, more=ONE_COPY) as c, TcpRelay(c[0]) as relay:
         channel = await c.key(c[2])
@@ -185,7 +192,9 @@ async def test_without_replication_streams_of_a_killed_owner_report_a_gap(sdk):
             c[2].kill()
             await c.gone(c[2], channel)
             await relay.restore()
-            # Both clients are notified of the gap: the one that reconnects, and the one that stayed connected.
+            await alice.events.next("subscribed", channel=channel, was_recovering=True, recovered=True)
+            await give_up(c[0])
+            # Both clients are notified of the gap: the one that has reconnected, and the one that stayed connected.
             for client in (alice, bob):
                 await client.events.next("subscribed", channel=channel, was_recovering=True, recovered=False)
             # Both receive publications from the new owner.
@@ -210,8 +219,9 @@ async def test_without_replication_an_inbox_of_a_killed_owner_restarts_and_repor
                 except CentApiResponseError as error:
                     assert error.code == 100, error
 
-            # Until a new stream replaces it, the old one may return with its node.
             await eventually(lambda: publish("after"), what="a publish after the owner changed")
+            await alice.events.next("publication", channel=inbox, data="after")
+            await give_up(c[0])
             # The connection never failed. The node closes it, because it can't report the gap on an open connection.
             await alice.events.next("connecting", code=3010)
             await alice.events.next("subscribed", channel=inbox, was_recovering=True, recovered=False)

@@ -85,10 +85,10 @@ async def test_a_second_subscription_keeps_its_position_only_by_recovery(scenari
     assert scenario.subscriber_log.gaps == [(CHANNEL, "not recovered")]
 
 
-async def test_an_interrupted_publish_was_accepted_if_a_subscriber_received_it(scenario):
+async def test_a_publish_that_raced_with_the_close_may_be_delivered(scenario):
     scenario.send(CUT, CUT)
     scenario.receive(1)
-    assert list(scenario.recorder.accepted_without_response(math.inf)) == [(0, 1)]
+    assert not scenario.recorder.accepted_without_response(math.inf)
 
 
 async def test_an_interrupted_publish_was_accepted_if_a_later_one_got_a_reply(scenario):

@@ -264,22 +264,18 @@ class Recorder:
         evidence.
 
         The evidence is one of these; a client can observe no more:
-        - Some client received the publication.
         - A later command got a response.
         - It was sent so long before the close that it can't have crossed the server's close frame in flight.
+
+        A delivery is no evidence: a node still publishes what has crossed its close frame.
         """
         found = {}
         for number, item, waited, overtaken in self.cuts:
-            if self._any_subscriber_has(self.publisher_logs[number], item):
-                found[number, item] = "somebody has it"
-            elif overtaken:
+            if overtaken:
                 found[number, item] = "something behind it was answered"
             elif waited > in_flight_s:
                 found[number, item] = f"it waited {waited:.3f} s"
         return found
-
-    def _any_subscriber_has(self, publisher_log, number):
-        return any(subscriber_log.has(publisher_log, number) for subscriber_log in self.subscriber_logs)
 
     def name(self, item):
         """Describes a publication for messages."""
