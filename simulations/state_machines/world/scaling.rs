@@ -40,12 +40,12 @@ const CONVERGED_WITHIN_MS: u64 = 60_000;
 /// How long both halves take to detect the partition.
 const PARTITION_DETECTION_MS: u64 = 600;
 
-/// What a change may cost each node, on average.
+/// Limits on the average cost of a membership change per node.
 #[derive(Clone, Copy)]
 struct CostLimit {
     frames: u64,
     frames_per_peer: u64,
-    /// More mean that slots move back and forth.
+    /// More claims mean that slots move back and forth.
     claims: u64,
 }
 

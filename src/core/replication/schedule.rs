@@ -89,7 +89,7 @@ impl ClaimSchedule {
         now: Millis,
     ) -> bool {
         let is_view_ready = match promised {
-            // No node serves the slot. Two wins of it are told apart by their times.
+            // No node serves the slot, so no backoff applies. A later millisecond gives the new claim its own `won_at`.
             _ if let Some(released_at) = self.released_at(slot, promised) => {
                 return waits.stable_at.is_none() && now > released_at;
             }

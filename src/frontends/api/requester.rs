@@ -27,7 +27,7 @@ task_local! {
 /// Maximum number of replies that are received from the mailbox at once.
 const RECV_BATCH_LEN: usize = 256;
 
-/// Runs one API call. All of its requests end within [`REPLY_TIMEOUT`].
+/// Runs one API call. Its requests share a deadline of [`REPLY_TIMEOUT`], which [`renew_deadline`] may extend.
 pub(super) async fn with_deadline<F: Future>(call: F) -> F::Output {
     DEADLINE.scope(Cell::new(Instant::now() + REPLY_TIMEOUT), call).await
 }

@@ -239,7 +239,7 @@ impl<L: Listener> Gateway<L> {
         gateway.set_trusted_proxies(&rules.proxies);
         gateway.set_routes(routes);
         gateway.listen(clients, admin, move || match threads {
-            // The caller's one thread would do all handshakes, and it also runs the engine.
+            // Otherwise the main thread would do all handshakes, and it also runs the engine.
             Threads::FirstShared => runtimes[loads.by_preference()[0]].clone(),
             Threads::Dedicated | Threads::Shared => Handle::current(),
         });

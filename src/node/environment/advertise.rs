@@ -154,8 +154,8 @@ impl<R: Fn(SocketAddr) -> Option<IpAddr>> AddressSelector<R> {
             return Ok(ip);
         }
 
-        // No seed shows the way. On a machine with a public address, the default route has that, and peers use the
-        // private network.
+        // No seed gives a route. The default route may have a public address, but peers usually use the private
+        // network.
         if has_unresolved_seed || !has_remote_seed {
             let default = DEFAULT_ROUTE_PROBES.into_iter().find_map(source_for);
             let shared = self.local_networks.iter().filter(|it| !it.is_bridge);

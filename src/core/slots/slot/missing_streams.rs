@@ -72,7 +72,7 @@ impl OwnedSlot<'_> {
         self.state.delivered_times.get(channel).is_some_and(|latest| message.time_ms <= *latest)
     }
 
-    /// Once no missing node is expected any more, tells the subscribers of the remaining continuations that they may have
+    /// Once no missing node is expected any more, adds a gap to each remaining continuation: its subscribers may have
     /// missed publications. Returns whether that is done.
     pub(crate) fn give_up_beginnings(&mut self, cx: &mut SlotContext<'_>) -> bool {
         // No sender retries for longer. One whose clock is behind must not be refused for ever.

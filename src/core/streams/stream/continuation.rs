@@ -2,7 +2,7 @@
 //! have reached, so they keep that, and get the next publications. What precedes it is unknown.
 //!
 //! When a replica returns, the continuation gets its beginning from that. The two are then ordinary branches of one
-//! stream. If none returns, the subscribers may have missed its last publications, and are told so with a gap.
+//! stream. If none returns, the subscribers may have missed its last publications, so they get a gap.
 use super::forks::is_loss_marker;
 use super::unknown_beginning::{UNKNOWN_INDEX, is_unknown};
 use super::{EPOCH_HISTORY_LEN_MAX, Stream};

@@ -9,7 +9,7 @@ pub(super) fn is_unknown(epoch: StreamEpoch) -> bool {
     epoch.index == UNKNOWN_INDEX
 }
 
-/// Whether a gap is that of a lost beginning, and a client at this position has been told of it.
+/// Whether a gap marks a lost beginning, and a client at this position has already received it.
 pub(super) fn has_noticed_loss(gap: Position, position: Position) -> bool {
     is_unknown(gap.epoch) && position.epoch >= StreamEpoch { index: gap.offset, ..gap.epoch }
 }

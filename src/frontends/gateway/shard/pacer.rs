@@ -12,8 +12,9 @@ use tokio::time::Instant;
 use crate::connection::ConnectionKey;
 use orbweb_protocol::channel::Channel;
 
-/// How many subscriptions may be in flight: at first, and always.
+/// The initial window: the number of subscriptions that may be in flight.
 const WINDOW_START: usize = 256;
+/// The minimum and maximum window.
 const WINDOW: RangeInclusive<usize> = 32..=4_096;
 /// The window shrinks with each reply that has taken longer, and grows with each faster one while it is the limit.
 const LATENCY_TARGET: Duration = Duration::from_millis(150);
@@ -25,7 +26,7 @@ const DELAY_TARGET: Duration = Duration::from_millis(500);
 /// A subscription that has waited this long is refused. SDKs give up after 5 s, and would ignore a later reply.
 const DELAY_MAX: Duration = Duration::from_secs(3);
 
-/// Clients that are in come before those that want in.
+/// Connected clients go before those that are logging in.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Priority {
     Connected,

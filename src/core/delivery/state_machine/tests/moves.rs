@@ -153,7 +153,7 @@ fn the_last_registered_replicas_stay_until_there_is_a_new_set() {
     mesh.stable_membership = Some([1, 2, 3, 4].map(Incarnation).into());
     let nodes @ [owner, follower, successor, other] = four_nodes(&mut mesh);
     assert!(matches!(mesh.request(owner, set_large_value()), Reply::Values(_)));
-    // Both of these frames would tell the leaving nodes of a new set.
+    // Both of these frames would send the new replica set to the leaving nodes.
     mesh.drop_if = |frame| matches!(frame, PeerFrame::Register { .. } | PeerFrame::Recalled { .. });
     for node in [owner, follower] {
         mesh.inject(node, Event::Leave);
