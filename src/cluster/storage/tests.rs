@@ -319,6 +319,22 @@ fn a_dry_run_detects_a_lock_that_a_node_could_not_take() {
 }
 
 #[test]
+fn a_crash_during_the_first_write_leaves_a_blank_directory() {
+    let temp_dir = tempdir().expect("a temporary directory");
+    let path = temp_dir.path();
+    open(path).0.write(vec![], at(60_000), &no_members()).expect("enough free space");
+
+    // This copy of the manifest is the last that the write creates.
+    fs::remove_file(path.join("manifest.0")).expect("it exists");
+    let segment = fs::read(segment_path(path, 1)).expect("it exists");
+    for length in 0..=segment.len() {
+        fs::write(segment_path(path, 1), &segment[..length]).expect("enough free space");
+        let contents = contents::load(&DataDir::read_only(path), path).expect("it can be listed");
+        assert!(contents.is_blank(), "after {length} bytes: {contents:?}");
+    }
+}
+
+#[test]
 fn only_a_failed_disk_with_data_is_used_read_only() {
     let temp_dir = tempdir().expect("a temporary directory");
     let dir = DataDir::read_only(temp_dir.path());

@@ -46,8 +46,7 @@ impl DataDirContents {
     pub fn is_blank(&self) -> bool {
         let members = &self.on_disk.members;
         let has_cluster = members.identity.cluster.is_some() || !members.name_hashes().is_empty();
-        let is_damaged = self.has_lost_records || !self.corrupt.is_empty();
-        !has_cluster && !is_damaged && !self.on_disk.has_state()
+        !has_cluster && !self.has_lost_records && !self.on_disk.has_state()
     }
 
     /// Deletes all segments, and returns what is left.

@@ -129,6 +129,9 @@ impl<F: LogFiles> DiskLog<F> {
     ) -> Result<(), WriteError> {
         if let Some(last) = self.unsynced.take() {
             self.adopt_earlier_files(last);
+        } else if self.next_number == 1 {
+            // A segment without a manifest counts as a loss, so the first write must not be able to leave one.
+            let _repeated_after_write = self.manifest.write(&mut self.files);
         }
 
         // The members and the time must outlive the files that no slot needs. A full disk has space for them only after
