@@ -21,6 +21,45 @@ pub(crate) const CAPPED: ChannelOptions = ChannelOptions { history_size: 30, ..R
 pub(crate) const EXPIRING: ChannelOptions =
     ChannelOptions { history_size: 3, history_ttl_ms: 300, presence: false, join_leave: false };
 
+/// Whether a publisher has sent a payload again. That is a new publication for a side that lacks its idempotency key.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Resent {
+    No,
+    /// A side that has lost the key has lost the first publication, too, and announces a gap.
+    Maybe,
+    /// It has, and the channel was continued without its replicas. Its subscribers get no gap for that.
+    WithUnknownKey,
+}
+
+/// The facts that decide on [`Resent`].
+#[derive(Default)]
+pub(crate) struct Resends {
+    /// The payloads that their publishers have sent again.
+    pub(crate) retried: BTreeSet<u64>,
+    /// The channels that an owner has continued while all their replicas were missing.
+    pub(crate) continued: BTreeSet<Channel>,
+}
+
+impl Resends {
+    /// Whether a retry may have reached an owner that lacked the idempotency key, and so be a second publication.
+    pub(crate) fn may_repeat(&self, channel: &Channel, payload: u64) -> bool {
+        self.retried.contains(&payload) && self.continued.contains(channel)
+    }
+
+    /// `sent_by` is [`ChannelClients::sent_by`].
+    pub(crate) fn of(
+        &self,
+        channel: &Channel,
+        payload: u64,
+        sent_by: &[Option<Incarnation>],
+    ) -> Resent {
+        if self.may_repeat(channel, payload) {
+            return Resent::WithUnknownKey;
+        }
+        sent_by[payload as usize].map_or(Resent::Maybe, |_| Resent::No)
+    }
+}
+
 /// A subscriber on one node. It tracks its position as SDKs do.
 #[derive(Clone, Debug)]
 pub(crate) struct Subscriber {
@@ -79,16 +118,19 @@ impl Subscriber {
         if self.received_on_connection.is_empty() { recover } else { recover.again() }
     }
 
-    /// Records a publication. I9: whatever the faults, a connection receives it once. But if its publisher has sent it
-    /// again, that is a new publication for a side that has lost the first one with its idempotency key.
+    /// Records a publication. I9: whatever the faults, a connection receives it once, unless its publisher has `resent` it.
     pub(crate) fn receive(
         &mut self,
         client: ClientId,
         payload: u64,
-        may_be_resent: bool,
+        resent: Resent,
     ) -> anyhow::Result<()> {
         let is_first = self.received_on_connection.insert(payload);
-        let is_new = is_first || may_be_resent && !self.received_since_gap.contains(&payload);
+        let is_new = match resent {
+            Resent::No => is_first,
+            Resent::Maybe => is_first || !self.received_since_gap.contains(&payload),
+            Resent::WithUnknownKey => true,
+        };
         self.received_since_gap.insert(payload);
         self.received.push(payload);
         anyhow::ensure!(
@@ -134,6 +176,7 @@ pub(crate) struct ChannelClients {
     /// The node that received each payload. `None` if it was retried or the request failed: then it may be applied at
     /// any time.
     pub(crate) sent_by: Vec<Option<Incarnation>>,
+    pub(crate) resends: Resends,
     /// When each payload was first acknowledged.
     pub(crate) acknowledged_at: BTreeMap<u64, u64>,
     /// The epoch in which each payload was first acknowledged.

@@ -49,6 +49,12 @@ const SEEDS: &[u64] = &[
     // A leaving follower is still the only other replica when it is cut off with the owner.
     2_272_542_175,
 ];
+/// Seeds of the other scenarios.
+const OTHER_SEEDS: &[(Scenario, u64)] = &[
+    // A follower without a snapshot takes over, and has publications that its subscribers have already got.
+    (Scenario::Chaos, 4_068_668_796),
+    (Scenario::Chaos, 158_573_280),
+];
 /// Plans that have shown a bug with one seed only.
 const SEEDED_PLANS: &[(&str, u64)] = &[
     // Two sides begin to serve at the same moment.
@@ -76,6 +82,9 @@ pub(crate) fn run() -> anyhow::Result<()> {
                 .run()
                 .with_context(|| format!("values, seed {seed}, without disks"))?;
         }
+    }
+    for (scenario, seed) in OTHER_SEEDS {
+        RUNNER.run(*scenario, *seed, 0).with_context(|| format!("{scenario:?}, seed {seed}"))?;
     }
     plans::regressions::check(PLAN_SEEDS)?;
     for (plan, seed) in SEEDED_PLANS {

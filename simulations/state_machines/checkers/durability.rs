@@ -77,7 +77,8 @@ pub(crate) fn check_streams(
         let stream = stream_payloads(nodes, channel, slots)?;
         let mut sorted = stream.clone();
         sorted.sort_unstable();
-        let duplicate = sorted.windows(2).find(|pair| pair[0] == pair[1]);
+        let mut duplicates = sorted.windows(2).filter(|pair| pair[0] == pair[1]);
+        let duplicate = duplicates.find(|pair| !clients.resends.may_repeat(channel, pair[0]));
         ensure!(duplicate.is_none(), "I9: {channel} has a duplicate publication: {duplicate:?}");
         ensure!(
             sorted.last() <= Some(&clients.sent),
@@ -185,8 +186,9 @@ pub(crate) fn check_no_duplicates(clients: &ChannelClients) -> anyhow::Result<()
         let acknowledged: BTreeSet<&u64> = acknowledged.into_iter().flatten().collect();
         let mut unique = BTreeSet::new();
         let seen = subscriber.received.iter().filter(|payload| acknowledged.contains(payload));
-        let duplicates: Vec<&u64> = seen.filter(|payload| !unique.insert(**payload)).collect();
         let Subscriber { node, channel, .. } = subscriber;
+        let once = seen.filter(|payload| !clients.resends.may_repeat(channel, **payload));
+        let duplicates: Vec<&u64> = once.filter(|payload| !unique.insert(**payload)).collect();
         ensure!(
             duplicates.is_empty(),
             "I9: {client:?} on {node:?} saw {duplicates:?} of {channel} twice"
@@ -238,8 +240,9 @@ pub(crate) fn check_capped(clients: &ChannelClients) -> anyhow::Result<()> {
     let capped = clients.subscribers.iter().filter(|(_, s)| s.channel.as_str().starts_with('b'));
     for (client, subscriber) in capped {
         let mut unique = BTreeSet::new();
-        let duplicates: Vec<&u64> =
-            subscriber.received.iter().filter(|s| !unique.insert(**s)).collect();
+        let seen = subscriber.received.iter();
+        let once = seen.filter(|it| !clients.resends.may_repeat(&subscriber.channel, **it));
+        let duplicates: Vec<&u64> = once.filter(|payload| !unique.insert(**payload)).collect();
         ensure!(
             duplicates.is_empty(),
             "I9: {client:?} on {:?} saw {duplicates:?} of {} twice",

@@ -12,7 +12,7 @@ use orbweb_delivery::state_machine::StateMachine;
 use orbweb_members::quorum::Quorum;
 use orbweb_members::serving::Serving;
 use orbweb_members::stall::StallDetector;
-use orbweb_protocol::ids::{Incarnation, NodeId};
+use orbweb_protocol::ids::{Incarnation, NodeId, Slot};
 use orbweb_protocol::peer::{Lane, Outcome, PeerFrame, Query};
 use orbweb_protocol::time::Millis;
 use orbweb_protocol::value::{CacheRule, ValueQuery, ValueResponse, ValueSettings};
@@ -314,6 +314,7 @@ impl World {
         if after.replication.slots_won > before.replication.slots_won {
             let slots = after.replication.slots_won - before.replication.slots_won;
             self.log(format_args!("{node:?} has won {slots} slots"));
+            self.record_continuations(node);
         }
         if after.values_merged > before.values_merged {
             self.check_merge(node)?;
@@ -324,6 +325,13 @@ impl World {
         }
         self.responder = None;
         Ok(())
+    }
+
+    fn record_continuations(&mut self, node: Incarnation) {
+        let ownership = self.nodes[&node].machine.ownership();
+        let data = (0..self.config.slots).filter_map(|slot| ownership.slot_data(Slot(slot)));
+        let continued = data.flat_map(|it| it.streams()).filter(|(_, it)| it.is_continuation());
+        self.clients.channels.resends.continued.extend(continued.map(|(it, _)| it.clone()));
     }
 
     fn perform_action(&mut self, node: Incarnation, action: Action) -> anyhow::Result<()> {

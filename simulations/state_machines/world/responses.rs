@@ -323,8 +323,12 @@ impl World {
         for publication in publications {
             let payload = durability::parse_payload(&publication.message.data)?;
             self.positions.check(&subscriber.channel, publication.position(), payload)?;
-            let may_be_resent = self.clients.channels.sent_by[payload as usize].is_none();
-            subscriber.receive(client, payload, may_be_resent)?;
+            let resent = self.clients.channels.resends.of(
+                &subscriber.channel,
+                payload,
+                &self.clients.channels.sent_by,
+            );
+            subscriber.receive(client, payload, resent)?;
         }
         let maybe_unsynced = subscriber.maybe_unsynced;
         let before = subscriber.set_position(position, self.now);
@@ -377,8 +381,12 @@ impl World {
             match &delivery.body {
                 DeliveryBody::Publication { message, position, .. } => {
                     let payload = durability::parse_payload(&message.data)?;
-                    let may_be_resent = self.clients.channels.sent_by[payload as usize].is_none();
-                    subscriber.receive(*client, payload, may_be_resent)?;
+                    let resent = self.clients.channels.resends.of(
+                        &subscriber.channel,
+                        payload,
+                        &self.clients.channels.sent_by,
+                    );
+                    subscriber.receive(*client, payload, resent)?;
                     let before = subscriber.set_position(*position, self.now);
                     let Some(position) = *position else { continue };
                     self.positions.check(&subscriber.channel, position, payload)?;

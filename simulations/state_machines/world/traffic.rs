@@ -119,7 +119,7 @@ impl World {
         }
         let data = Bytes::from(payload.to_string());
         let info = self.padding();
-        let message = Arc::new(Message { data, info, ..Message::default() });
+        let message = Arc::new(Message { data, info, time_ms: self.now, ..Message::default() });
         let pending = PendingRequest::Publish { channel: channel.clone(), payload, keyed };
         let key = keyed.then(|| payload.to_string().into());
         self.send_request(
@@ -138,6 +138,7 @@ impl World {
         }
         let Some(node) = self.random_up_node() else { return Ok(()) };
         self.clients.channels.sent_by[payload as usize] = None;
+        self.clients.channels.resends.retried.insert(payload);
         self.publish_payload(node, channel, payload, true)
     }
 

@@ -45,7 +45,10 @@ impl OwnedSlot<'_> {
         }
 
         let streams = latest.into_values().filter_map(|it| {
-            let stream = Stream::continuation(it.options, it.position?, cx.now);
+            // A follower without a snapshot has the latest publications, and may now have their only copies.
+            let end = it.position?;
+            let start = self.data().map_or(end, |data| data.start_of_detached(&it.channel, end));
+            let stream = Stream::continuation(it.options, start, cx.now);
             Some(stream.snapshot(&it.channel, 0, cx.now))
         });
         let snapshot = SlotSnapshot { streams: streams.collect(), ..SlotSnapshot::empty(self.id) };

@@ -17,10 +17,10 @@ impl OwnedSlot<'_> {
         interest: &[RequesterInterest],
         cx: &mut SlotContext<'_>,
     ) {
+        self.continue_missing_streams(interest, cx);
         for (_, channels) in interest {
             self.commit_delivered(channels, cx.node);
         }
-        self.continue_missing_streams(interest, cx);
     }
 
     /// Starts to own the slot. `interest`: what the requesters have reported.

@@ -38,6 +38,12 @@ impl Stream {
             .then(|| Position { epoch: continued.epoch, offset: self.epoch_end(1) })
     }
 
+    /// Whether a position is known to lie in the beginning that this continuation lacks.
+    pub(super) fn is_in_beginning(&self, position: Position) -> bool {
+        self.continued_position()
+            .is_some_and(|it| it.epoch == position.epoch && position.offset <= it.offset)
+    }
+
     /// Whether this is a continuation whose subscribers still count on the return of its beginning.
     pub fn awaits_beginning(&self) -> bool {
         self.is_continuation() && !self.listed_gaps().iter().any(|gap| is_unknown(gap.last.epoch))
@@ -77,7 +83,11 @@ impl Stream {
 
     /// Gives a continuation the beginning of `original`, if that has the continued position.
     fn take_beginning(&mut self, original: &Self) {
-        let continued = self.continued_position().expect("only a continuation lacks its beginning");
+        let mut continued =
+            self.continued_position().expect("only a continuation lacks its beginning");
+
+        // The continuation may have publications of the continued epoch itself. Its beginning ends before them.
+        continued.offset = continued.offset.min(self.dropped_up_to);
         let Some(index) = original.index_of(continued.epoch) else { return };
         if !original.is_on_branch(continued) {
             return;

@@ -71,6 +71,15 @@ impl SlotData {
             && !self.removed.contains(channel, position)
     }
 
+    /// The earliest position from which detached publications lead to `end` without a hole.
+    pub(crate) fn start_of_detached(&self, channel: &Channel, end: Position) -> Position {
+        let latest_first = self.detached.get(channel).into_iter().flatten().rev();
+        latest_first.fold(end, |start, it| match it.entry.publication.position() == start {
+            true => it.previous,
+            false => start,
+        })
+    }
+
     /// Stores a detached publication.
     pub(super) fn add_detached(&mut self, channel: &Channel, detached: DetachedEntry, now: Millis) {
         let operation = detached.entry.operation;

@@ -54,6 +54,29 @@ fn a_publication_that_was_appended_again_costs_no_earlier_one() {
 }
 
 #[test]
+fn a_continuation_that_has_the_latest_publications_gets_the_others_once() {
+    let whole = stream(10, 1..=5);
+    for returning in 2..=5 {
+        let mut continuation = continuation_of(&stream(10, 1..=2));
+        for (previous, entry) in (3..=5).filter_map(|offset| whole.entry(offset)) {
+            continuation.append(previous, entry.clone(), NOW).expect("it is the next one");
+        }
+        continuation.commit(5);
+
+        absorb(&mut continuation, &stream(10, 1..=returning));
+        assert_eq!(continuation, whole);
+    }
+}
+
+#[test]
+fn a_publication_of_the_beginning_is_not_new_to_a_continuation() {
+    let original = stream(10, 1..=5);
+    let continuation = continuation_of(&original);
+    assert!(original.entries().all(|it| continuation.has_evicted(it.publication.position())));
+    assert!(!continuation.has_evicted(Position { offset: 6, ..original.position() }));
+}
+
+#[test]
 fn a_quiet_continuation_becomes_its_original() {
     let original = stream(10, 1..=3);
     let mut continuation = continuation_of(&original);
