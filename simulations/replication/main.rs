@@ -123,4 +123,9 @@ mod tests {
             assert_eq!(run(), responses, "{scenario:?}");
         }
     }
+
+    #[test]
+    fn a_restarted_node_keeps_the_replicas_that_its_earlier_run_has_registered() {
+        World::new(Scenario::SplitBrain, 1_019_583_599, false).run().expect("no write is lost");
+    }
 }

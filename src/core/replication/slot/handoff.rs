@@ -60,11 +60,17 @@ impl<A: Replicated> SlotState<A> {
         self.owner().is_none() && !has_arrived
     }
 
-    /// Whether this node is in the latest replica set that it knows. A claimant then expects it to have all commits. That
-    /// holds even if the owner no longer needs this replica: the owner may be unable to register another set.
+    /// Whether this node, or an earlier run whose disk it has restored, is in the latest replica set that it knows. A
+    /// claimant then expects it to have all commits. That holds even if the owner no longer needs this replica: the owner
+    /// may be unable to register another set.
     pub fn is_registered_replica(&self, node: &Node<A>) -> bool {
+        let mut earlier_runs = node.disk.predecessors.iter().map(|run| run.incarnation);
+        self.is_registered(node.me, node) || earlier_runs.any(|run| self.is_registered(run, node))
+    }
+
+    fn is_registered(&self, run: Incarnation, node: &Node<A>) -> bool {
         let known = node.registry.get(self.id);
-        known.is_some_and(|known| known.set.replicas.iter().any(|it| it.incarnation == node.me))
+        known.is_some_and(|known| known.set.replicas.iter().any(|it| it.incarnation == run))
     }
 
     /// Whether this node is a registered replica of the slot, and no node in the view is. If it left, the next owner
@@ -73,7 +79,7 @@ impl<A: Replicated> SlotState<A> {
         let known = node.registry.get(self.id);
         let is_in_view = |replica: &NodeId| node.cluster.view.contains(replica.incarnation);
         known.is_some_and(|known| !known.set.replicas.iter().any(is_in_view))
-            && self.is_registered_replica(node)
+            && self.is_registered(node.me, node)
             && !is_disabled(Rule::StayWhileRegistered)
     }
 
