@@ -128,4 +128,9 @@ mod tests {
     fn a_restarted_node_keeps_the_replicas_that_its_earlier_run_has_registered() {
         World::new(Scenario::SplitBrain, 1_019_583_599, false).run().expect("no write is lost");
     }
+
+    #[test]
+    fn the_members_that_remain_after_a_removal_learn_the_latest_replica_sets() {
+        World::new(Scenario::Majority, 298_483_309, false).run().expect("no write is lost");
+    }
 }

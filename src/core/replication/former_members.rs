@@ -2,7 +2,10 @@
 //! It could register the set of an owner that the former majority has replaced.
 //!
 //! So each remaining node first recalls the promises, from so many former members that each of their majorities includes
-//! one. Members that have gone by then can't be asked, and aren't waited for.
+//! one. Their replica sets come with the promises, so no claim decides on its data before that.
+//!
+//! Removed members that have gone can't be asked, and aren't waited for. A remaining member is, if it could have formed a
+//! majority with them: it may know a later set.
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::backoff::Backoff;
@@ -17,7 +20,7 @@ use orbweb_primitives::time::Millis;
 /// The former member sets whose promises this node may lack.
 #[derive(Debug, Default)]
 pub(crate) struct FormerMembers {
-    sets: BTreeSet<Names>,
+    sets: BTreeMap<Names, FormerSet>,
     /// The nodes that have responded since the last removal, including this one.
     responders: BTreeSet<Incarnation>,
     /// The names of those that may vote.
@@ -25,8 +28,29 @@ pub(crate) struct FormerMembers {
     retries: BTreeMap<Incarnation, Backoff>,
 }
 
+/// The progress for one member set. Later removals don't change it.
+#[derive(Debug)]
+struct FormerSet {
+    /// The members that haven't responded.
+    silent: Names,
+    /// The members that were not removed with this set.
+    remaining: Names,
+}
+
+impl FormerSet {
+    fn new(set: &Names, cluster: &ClusterState) -> Self {
+        let remains = |name: &NameHash| cluster.memberships.iter().any(|it| it.contains(name));
+        Self { silent: set.clone(), remaining: set.iter().copied().filter(remains).collect() }
+    }
+
+    fn awaits_remaining_member(&self, set: &Names) -> bool {
+        is_majority(&sorted(self.silent.iter().copied()), set)
+            && self.remaining.iter().any(|name| self.silent.contains(name))
+    }
+}
+
 impl FormerMembers {
-    /// Whether this node must register no set yet.
+    /// Whether this node must neither register a set nor rely on one yet.
     pub(crate) fn is_recalling(&self) -> bool {
         !self.sets.is_empty()
     }
@@ -45,7 +69,7 @@ impl FormerMembers {
         let has_removed = !removed.is_empty() && !is_disabled(Rule::RecallAfterRemoval);
         if has_removed {
             let mut sets = std::mem::take(&mut self.sets);
-            sets.extend(removed.into_iter().cloned());
+            sets.extend(removed.into_iter().map(|set| (set.clone(), FormerSet::new(set, cluster))));
             *self = Self { sets, ..Self::default() };
             self.record_response(me, true, cluster);
         }
@@ -75,16 +99,22 @@ impl FormerMembers {
         is_voter: bool,
         cluster: &ClusterState,
     ) {
+        let name = cluster.names.get(&from).map(NameHash::of);
         self.responders.insert(from);
-        self.voters.extend(cluster.names.get(&from).filter(|_| is_voter).map(NameHash::of));
+        self.voters.extend(name.filter(|_| is_voter));
+        for former in self.sets.values_mut() {
+            former.silent.retain(|it| Some(*it) != name);
+        }
         self.finish(cluster);
     }
 
     fn finish(&mut self, cluster: &ClusterState) {
-        self.sets.retain(|set| {
+        self.sets.retain(|set, _| {
             is_majority(&sorted(set.iter().copied().filter(|it| !self.voters.contains(it))), set)
         });
-        if self.unheard(cluster).next().is_none() {
+
+        let awaits_member = self.sets.iter().any(|(set, it)| it.awaits_remaining_member(set));
+        if !awaits_member && self.unheard(cluster).next().is_none() {
             *self = Self::default();
         }
     }
@@ -93,7 +123,7 @@ impl FormerMembers {
     fn unheard(&self, cluster: &ClusterState) -> impl Iterator<Item = Incarnation> {
         let names = cluster.names.iter().filter(|(node, name)| {
             !self.responders.contains(node)
-                && self.sets.iter().any(|set| set.contains(&NameHash::of(name)))
+                && self.sets.keys().any(|set| set.contains(&NameHash::of(name)))
         });
         names.map(|(node, _)| *node)
     }
@@ -124,6 +154,20 @@ mod tests {
         former.record_response(Incarnation(2), true, &shrunk);
         assert!(former.is_recalling(), "3, 4 and 5 were a majority");
         former.record_response(Incarnation(5), true, &shrunk);
+        assert!(!former.is_recalling());
+    }
+
+    #[test]
+    fn a_remaining_member_that_may_know_a_later_set_is_waited_for() {
+        let (mut former, cut) = (FormerMembers::default(), cluster(&[1, 2], &[1, 2, 3, 4]));
+        former.set_cluster(ME, &cluster(&[], &[1, 2, 3, 4, 5]), &cut);
+        former.record_response(Incarnation(2), true, &cut);
+
+        let alone = cluster(&[1], &[1]);
+        former.set_cluster(ME, &cut, &alone);
+        assert!(former.is_recalling(), "3, 4 and 5 were a majority");
+
+        former.record_response(Incarnation(3), true, &cluster(&[1, 3], &[1]));
         assert!(!former.is_recalling());
     }
 

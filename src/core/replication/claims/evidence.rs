@@ -41,6 +41,8 @@ pub(crate) struct Evidence {
 pub(crate) struct Situation {
     /// Whether an operator has accepted any loss.
     pub(crate) is_forced: bool,
+    /// Whether former members may know later replica sets than the current ones.
+    pub(crate) is_recalling: bool,
     /// Whether any member is absent, or was lost without a successor.
     pub(crate) misses_node: bool,
 }
@@ -118,7 +120,7 @@ impl Evidence {
         let set = registry.get(slot).map(|known| &*known.set);
 
         let has_all_commits = set.is_some_and(|set| self.has_all_commits(set));
-        let has_latest = self.has_latest(slot, registry, cluster);
+        let has_latest = !situation.is_recalling && self.has_latest(slot, registry, cluster);
         if !has_latest && !situation.is_forced {
             return match has_all_commits && !cluster.has_quorum {
                 true => Verdict::WaitForQuorum(self.loss(slot, true, registry, now)),

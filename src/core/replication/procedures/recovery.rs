@@ -3,6 +3,7 @@ use std::collections::BTreeSet;
 
 use crate::application::Application;
 use crate::claims::{Situation, Verdict};
+use crate::former_members::FormerMembers;
 use crate::mutant::{Rule, is_disabled};
 use crate::node::Node;
 use crate::replication::Replication;
@@ -39,6 +40,7 @@ impl<A: Application> Replication<A> {
         let waits_since = node.has_half_since.map(|since| since.max(won_at));
         let situation = Situation {
             is_forced: force || is_disabled(Rule::WaitForLatestData),
+            is_recalling: self.former_members.is_recalling(),
             misses_node: !node.cluster.absent.is_empty()
                 || node.departures.has_lost_any(&node.cluster),
         };
@@ -75,6 +77,7 @@ impl<A: Application> Replication<A> {
             return;
         }
 
+        self.former_members = FormerMembers::default();
         for number in self.claims.numbers() {
             self.decide_recovery(number, true, now, node);
         }
