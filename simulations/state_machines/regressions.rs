@@ -54,6 +54,8 @@ const OTHER_SEEDS: &[(Scenario, u64)] = &[
     // A follower without a snapshot takes over, and has publications that its subscribers have already got.
     (Scenario::Chaos, 4_068_668_796),
     (Scenario::Chaos, 158_573_280),
+    // A replica returns to a continuation with an earlier part of its beginning.
+    (Scenario::Chaos, 3_740_168_907),
 ];
 /// Plans that have shown a bug with one seed only.
 const SEEDED_PLANS: &[(&str, u64)] = &[

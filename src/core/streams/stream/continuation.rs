@@ -3,9 +3,11 @@
 //!
 //! When a replica returns, the continuation gets its beginning from that. The two are then ordinary branches of one
 //! stream. If none returns, the subscribers may have missed its last publications, so they get a gap.
+use std::collections::HashSet;
+
 use super::forks::is_loss_marker;
 use super::unknown_beginning::{UNKNOWN_INDEX, is_unknown};
-use super::{EPOCH_HISTORY_LEN_MAX, Stream};
+use super::{EPOCH_HISTORY_LEN_MAX, Entry, Stream};
 use orbweb_protocol::channel::ChannelOptions;
 use orbweb_protocol::ids::{Position, StreamEpoch};
 use orbweb_protocol::peer::{EpochStart, ForkGap, StreamSnapshot};
@@ -40,8 +42,8 @@ impl Stream {
 
     /// Whether a position is known to lie in the beginning that this continuation lacks.
     pub(super) fn is_in_beginning(&self, position: Position) -> bool {
-        self.continued_position()
-            .is_some_and(|it| it.epoch == position.epoch && position.offset <= it.offset)
+        let [unknown, start, ..] = self.epoch_history[..] else { return false };
+        is_unknown(unknown.epoch) && position.epoch == start.epoch && position.offset <= start.first
     }
 
     /// Whether this is a continuation whose subscribers still count on the return of its beginning.
@@ -110,19 +112,37 @@ impl Stream {
         if self.dropped_up_to > continued.offset {
             return;
         }
-        let known = self.positions_by_operation();
         let earlier =
             original.entries.iter().rev().skip_while(|it| it.publication.offset > continued.offset);
-
-        // An earlier merge has appended them, with a replica that didn't reach the continued position.
-        if earlier.clone().all(|it| known.contains_key(&it.operation)) {
-            return;
-        }
         for entry in earlier {
             self.dropped_up_to = entry.publication.offset - 1;
             self.payload_bytes += entry.payload_bytes();
             self.entries.push_front(entry.clone());
         }
+        if let Some(offset) = self.last_repeat() {
+            self.min_resume_offset = self.min_resume_offset.max(offset);
+        }
         self.trim();
+    }
+
+    /// The offset of the last publication whose operation also has an earlier one. A continuation has appended it, from a
+    /// retry or from a replica that didn't reach the continued position. Clients before it would get both.
+    fn last_repeat(&self) -> Option<u64> {
+        let mut seen = HashSet::new();
+        let repeats = self.entries.iter().filter(|it| !seen.insert(it.operation));
+        repeats.map(|it| it.publication.offset).max()
+    }
+
+    /// Drops the oldest publications if the stream has them again, later.
+    pub(super) fn drop_repeated_beginning(&mut self) {
+        if self.min_resume_offset <= self.dropped_up_to {
+            return;
+        }
+
+        let latest = self.positions_by_operation();
+        let is_repeated = |it: &Entry| latest[&it.operation] != it.publication.position();
+        while self.entries.front().is_some_and(is_repeated) {
+            self.drop_oldest();
+        }
     }
 }

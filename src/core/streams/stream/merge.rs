@@ -172,6 +172,7 @@ impl Stream {
 
         self.forks.add_merged(&our_state);
         self.forks.add_merged(&their_state);
+        self.drop_repeated_beginning();
         self.prune_forks();
         outcome
     }

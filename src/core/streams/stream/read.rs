@@ -152,7 +152,8 @@ impl Stream {
     /// stores it has nothing new.
     pub fn has_evicted(&self, position: Position) -> bool {
         position.offset <= self.dropped_up_to
-            && (self.is_on_branch(position) || self.is_in_beginning(position))
+            && self.is_on_branch(position)
+            && !self.is_in_beginning(position)
             && !is_disabled(Rule::EvictedStaysEvicted)
     }
 

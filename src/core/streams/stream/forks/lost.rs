@@ -104,7 +104,13 @@ impl Stream {
             }
             offset += epoch.len() as u64;
         }
-        let Some(&ForkGap { last, .. }) = gaps.last() else { return };
+        let Some(&ForkGap { last, gap_offset }) = gaps.last() else { return };
+
+        // The clients of a continuation have passed its beginning, but no fork says what they have seen there. So this gap
+        // has a position that nobody passes.
+        if positions.iter().any(|it| self.is_in_beginning(*it)) {
+            gaps.push(ForkGap { gap_offset, ..self.new_loss_marker(last.epoch.epoch) });
+        }
 
         // The publications may be repeats also for the clients of a branch that this one is merged into.
         if !is_disabled(Rule::PassOnRepeats) {

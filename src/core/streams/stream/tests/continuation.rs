@@ -69,11 +69,43 @@ fn a_continuation_that_has_the_latest_publications_gets_the_others_once() {
 }
 
 #[test]
-fn a_publication_of_the_beginning_is_not_new_to_a_continuation() {
-    let original = stream(10, 1..=5);
-    let continuation = continuation_of(&original);
-    assert!(original.entries().all(|it| continuation.has_evicted(it.publication.position())));
-    assert!(!continuation.has_evicted(Position { offset: 6, ..original.position() }));
+fn an_earlier_part_of_the_continued_epoch_is_kept_and_repeats_nothing() {
+    for returning in 1..5 {
+        let mut continuation = continuation_of(&stream(10, 1..=5));
+        let (position, stale) = (continuation.position(), stream(10, 1..=returning));
+        assert!(!continuation.has_evicted(stale.position()));
+
+        absorb(&mut continuation, &stale);
+        assert_eq!(continuation.len() as u64, returning);
+        assert_eq!(numbers_after(&continuation, position), None);
+        assert_eq!(numbers_after(&continuation, continuation.position()), Some(vec![]));
+    }
+}
+
+#[test]
+fn a_replica_that_returns_before_the_continued_one_is_in_the_history_once() {
+    let stale = stream(10, 1..=3);
+    let mut original = stale.clone();
+    publish(&mut original, 2, 4);
+    let mut continuation = continuation_of(&original);
+    publish(&mut continuation, 3, 20);
+    absorb(&mut continuation, &stale);
+    let position = continuation.position();
+
+    for (mut merged, other) in
+        [(continuation.clone(), &original), (original.clone(), &continuation)]
+    {
+        absorb(&mut merged, other);
+        let mut follower = stale.clone();
+        follower.merge_from(snapshot(&merged, 0), true, NOW);
+
+        for replica in [merged, follower] {
+            let numbers = Vec::from_iter(replica.entries().map(|it| it.operation.number));
+            assert_eq!(numbers, [4, 20, 1, 2, 3]);
+            assert_eq!(numbers_after(&replica, position), Some(vec![]));
+            assert_eq!(numbers_after(&replica, stale.position()), None);
+        }
+    }
 }
 
 #[test]
