@@ -197,6 +197,10 @@ impl NodeSockets {
     async fn wait_for_route(&self, config: &Config) -> anyhow::Result<()> {
         let peers = self.peers.as_ref().filter(|_| config.mesh_advertise.is_none());
         let Some((socket, families)) = peers else { return Ok(()) };
+        if config.join.iter().all(|seed| seed.literal().is_some()) && !config.join.is_empty() {
+            return Ok(());
+        }
+
         let reason = "waiting for a name in `join` to resolve";
         tokio::select! {
             result = dns_wait::wait_for_route(socket.local_addr()?, *families, &config.join) => result,

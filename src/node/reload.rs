@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::config_changes::changes;
 use super::routes::routes;
-use super::settings::{reloadable_gateway_config, webhook_recipients};
+use super::settings::{reloadable_gateway_config, serving_policy, webhook_recipients};
 use super::{Node, certificates};
 use orbweb_config::settings::{Setting, find_setting};
 use orbweb_config::{Config, SettingOrigin};
@@ -170,7 +170,7 @@ impl Reloader {
         }
 
         let join = next.join.iter().map(ToString::to_string).collect();
-        Ok(Some(membership.prepare_reload(join, next.bootstrap_expect.map(usize::from))?))
+        Ok(Some(membership.prepare_reload(join, serving_policy(next).bootstrap_expect)?))
     }
 
     /// The new receivers of webhooks; `None` if they are unchanged, because replacing them repeats requests in flight.

@@ -153,10 +153,13 @@ pub(super) fn webhook_recipients(config: &Config, hooks: &Hooks) -> Vec<WebhookE
 }
 
 pub(super) fn serving_policy(config: &Config) -> Policy {
+    // A node without seeds may be the only one. `config new` of release 0.7 wrote `bootstrap_expect` for such a node, too.
+    let needs_majority = config.partition == config::Partition::Majority;
+    let may_wait = needs_majority || !config.join.is_empty();
     Policy {
-        needs_majority: config.partition == config::Partition::Majority,
+        needs_majority,
         degraded: degraded_policy(config),
-        bootstrap_expect: config.bootstrap_expect.map(usize::from),
+        bootstrap_expect: config.bootstrap_expect.filter(|_| may_wait).map(usize::from),
     }
 }
 

@@ -1,10 +1,13 @@
 """Nodes with a generated configuration, and with the publicly known example secrets."""
 
 import asyncio
+import contextlib
 import pathlib
 
+import pytest
 from harness import cluster, connect, eventually
 from harness.node import clean_environment, free_port, orbweb
+from harness.redis import RedisClient, redis_cluster
 from harness.settings import API_KEY
 
 PUBLISHED = """
@@ -35,6 +38,14 @@ async def test_nodes_that_share_a_new_configuration_form_a_cluster(tmp_path: pat
         await bob.subscribe("chat:lobby")
         await alice.publish("chat:lobby", "hello")
         await bob.events.next("publication", data="hello")
+
+
+@pytest.mark.parametrize("line_of_release_0_7", ["", "bootstrap_expect = 3\n"])
+async def test_a_single_node_with_a_new_configuration_serves_values(line_of_release_0_7: str) -> None:
+    text = line_of_release_0_7 + (await asyncio.to_thread(orbweb, "config", "new")).stdout
+    async with redis_cluster(1, secret=None, config=text) as c:
+        with contextlib.closing(await RedisClient.connect(c[0].redis_port)) as client:
+            assert await client("SET", "key", 1) == "OK"
 
 
 async def test_a_node_with_publicly_known_secrets_runs_and_warns() -> None:

@@ -13,7 +13,7 @@ use orbweb_config::{ConfigError, HostPort, Problem};
 
 /// One running seed is enough, so a node can join while two are down.
 const SEEDS: usize = 3;
-/// The largest value of `bootstrap_expect`.
+/// Far more machines than a cluster has.
 const NODES_MAX: usize = 1000;
 
 #[derive(Args, Debug)]

@@ -109,7 +109,8 @@ declare_settings! {
         /// always need the quorum.
         pub partition: Partition => cluster_wide;
         /// How many nodes that remember no cluster may found one. Without it, they wait until all seeds in `join` answer.
-        /// Set it to the number of nodes if `join` is one DNS name for all of them.
+        /// Set it to the number of nodes if `join` is one DNS name for all of them. Without `join`, it applies only with
+        /// `partition = "majority"`.
         pub bootstrap_expect: Option<u16> =>
             reloadable,
             allowed("a whole number from 1 to 1000"),
