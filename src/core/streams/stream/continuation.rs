@@ -3,11 +3,9 @@
 //!
 //! When a replica returns, the continuation gets its beginning from that. The two are then ordinary branches of one
 //! stream. If none returns, the subscribers may have missed its last publications, so they get a gap.
-use std::collections::HashSet;
-
 use super::forks::is_loss_marker;
 use super::unknown_beginning::{UNKNOWN_INDEX, is_unknown};
-use super::{EPOCH_HISTORY_LEN_MAX, Entry, Stream};
+use super::{EPOCH_HISTORY_LEN_MAX, Stream};
 use orbweb_protocol::channel::ChannelOptions;
 use orbweb_protocol::ids::{Position, StreamEpoch};
 use orbweb_protocol::peer::{EpochStart, ForkGap, StreamSnapshot};
@@ -95,6 +93,15 @@ impl Stream {
             return;
         }
 
+        // An earlier merge has appended some of these, from a replica that didn't reach the continued position. As a diverged
+        // branch, the original adds only the others.
+        let earlier =
+            original.entries.iter().rev().skip_while(|it| it.publication.offset > continued.offset);
+        let known = self.positions_by_operation();
+        if earlier.clone().any(|it| known.contains_key(&it.operation)) {
+            return;
+        }
+
         self.epoch_history.splice(..2, original.epoch_history[..=index].iter().copied());
         self.epoch_history.drain(..self.epoch_history.len().saturating_sub(EPOCH_HISTORY_LEN_MAX));
 
@@ -112,37 +119,11 @@ impl Stream {
         if self.dropped_up_to > continued.offset {
             return;
         }
-        let earlier =
-            original.entries.iter().rev().skip_while(|it| it.publication.offset > continued.offset);
         for entry in earlier {
             self.dropped_up_to = entry.publication.offset - 1;
             self.payload_bytes += entry.payload_bytes();
             self.entries.push_front(entry.clone());
         }
-        if let Some(offset) = self.last_repeat() {
-            self.min_resume_offset = self.min_resume_offset.max(offset);
-        }
         self.trim();
-    }
-
-    /// The offset of the last publication whose operation also has an earlier one. A continuation has appended it, from a
-    /// retry or from a replica that didn't reach the continued position. Clients before it would get both.
-    fn last_repeat(&self) -> Option<u64> {
-        let mut seen = HashSet::new();
-        let repeats = self.entries.iter().filter(|it| !seen.insert(it.operation));
-        repeats.map(|it| it.publication.offset).max()
-    }
-
-    /// Drops the oldest publications if the stream has them again, later.
-    pub(super) fn drop_repeated_beginning(&mut self) {
-        if self.min_resume_offset <= self.dropped_up_to {
-            return;
-        }
-
-        let latest = self.positions_by_operation();
-        let is_repeated = |it: &Entry| latest[&it.operation] != it.publication.position();
-        while self.entries.front().is_some_and(is_repeated) {
-            self.drop_oldest();
-        }
     }
 }

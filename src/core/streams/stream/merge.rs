@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use super::forks::Forks;
+use super::unknown_beginning::is_continued;
 use super::{EPOCH_HISTORY_LEN_MAX, Entry, Stream, position_in};
 use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
@@ -172,7 +173,6 @@ impl Stream {
 
         self.forks.add_merged(&our_state);
         self.forks.add_merged(&their_state);
-        self.drop_repeated_beginning();
         self.prune_forks();
         outcome
     }
@@ -181,6 +181,11 @@ impl Stream {
         let shared = self.epoch_history.iter().enumerate().rev().find_map(|(our_index, start)| {
             let their_index = snapshot.epoch_history.iter().position(|theirs| theirs == start)?;
             Some((our_index, their_index))
+        });
+        // The continued epoch only seems to start at the same offset in the branch that has its beginning.
+        let shared = shared.filter(|(our_index, their_index)| {
+            is_continued(&self.epoch_history, *our_index)
+                == is_continued(&snapshot.epoch_history, *their_index)
         });
         let Some((our_index, their_index)) = shared else {
             return self.merge_unrelated(snapshot, now);

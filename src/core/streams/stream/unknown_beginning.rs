@@ -1,5 +1,6 @@
 //! The epoch that stands for the beginning of a continuation, until a replica returns with the real one.
 use orbweb_protocol::ids::{Position, StreamEpoch};
+use orbweb_protocol::peer::EpochStart;
 
 /// The unknown beginning is the first epoch of a continuation. It has this index, which no change has.
 pub(super) const UNKNOWN_INDEX: u64 = u64::MAX - 1;
@@ -7,6 +8,11 @@ pub(super) const UNKNOWN_INDEX: u64 = u64::MAX - 1;
 /// Whether an epoch stands for the unknown beginning of a continuation.
 pub(super) fn is_unknown(epoch: StreamEpoch) -> bool {
     epoch.index == UNKNOWN_INDEX
+}
+
+/// Whether this index of an epoch history has the epoch in which a continuation has started.
+pub(super) fn is_continued(epoch_history: &[EpochStart], index: usize) -> bool {
+    index == 1 && is_unknown(epoch_history[0].epoch)
 }
 
 /// Whether a gap marks a lost beginning, and a client at this position has already received it.

@@ -50,7 +50,7 @@ fn a_publication_that_was_appended_again_costs_no_earlier_one() {
     publish(&mut continuation, 2, 3);
 
     absorb(&mut continuation, &original);
-    assert_eq!(continuation.find(operation(1)), original.find(operation(1)));
+    assert_eq!(Vec::from_iter(continuation.entries().map(|it| it.operation.number)), [3, 1, 2]);
 }
 
 #[test]
@@ -101,9 +101,10 @@ fn a_replica_that_returns_before_the_continued_one_is_in_the_history_once() {
 
         for replica in [merged, follower] {
             let numbers = Vec::from_iter(replica.entries().map(|it| it.operation.number));
-            assert_eq!(numbers, [4, 20, 1, 2, 3]);
-            assert_eq!(numbers_after(&replica, position), Some(vec![]));
-            assert_eq!(numbers_after(&replica, stale.position()), None);
+            assert_eq!(numbers, [20, 1, 2, 3, 4]);
+            for seen in [position, stale.position(), original.position()] {
+                assert_eq!(numbers_after(&replica, seen), None, "{seen:?}");
+            }
         }
     }
 }
