@@ -361,6 +361,7 @@ fn spawn_engine(
     let engine = Engine {
         state_machine,
         mailbox,
+        overload: shared.engine.overload().clone(),
         calls,
         executor,
         peer_events,

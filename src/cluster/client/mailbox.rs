@@ -6,9 +6,10 @@ use thiserror::Error;
 use tokio::sync::mpsc;
 
 use orbweb_protocol::channel::Channel;
+use orbweb_protocol::peer::{OperationBody, Query};
 use orbweb_slots::parked::PARKED_MAX;
 
-use orbweb_delivery::event::{Event, RemoteRequestId, Reply};
+use orbweb_delivery::event::{Event, RemoteRequestId, Reply, Request, RequestKind};
 use orbweb_delivery::operations::OPERATIONS_MAX;
 use orbweb_delivery::state_machine::StateMachine;
 
@@ -50,36 +51,75 @@ impl SharedStateMachine {
     }
 }
 
-/// The mailbox is full or its receiver was dropped. The event was not queued.
+/// The engine is overloaded, or has stopped. The event was not queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("the node is too busy to accept the request")]
 pub struct Busy;
 
 /// Sends events to the engine.
 #[derive(Clone, Debug)]
-pub struct EngineSender(mpsc::Sender<Event>);
+pub struct EngineSender {
+    queue: mpsc::Sender<Event>,
+    overload: OverloadFlag,
+}
+
+/// Set while the engine would refuse new work, so that its senders can do that at less cost.
+#[derive(Clone, Debug, Default)]
+pub struct OverloadFlag(Arc<AtomicBool>);
+
+impl OverloadFlag {
+    /// Only the engine calls this.
+    pub fn set(&self, is_overloaded: bool) {
+        self.0.store(is_overloaded, Ordering::Relaxed);
+    }
+
+    /// Whether the engine has more waiting requests than it can start soon.
+    pub fn is_set(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Whether a request is new work of a caller that can be told to retry. Users of values wait instead, as for a slow Redis.
+pub fn may_be_refused(request: &Request) -> bool {
+    let is_new_work = matches!(
+        request.kind,
+        RequestKind::Subscribe { .. }
+            | RequestKind::Operation(OperationBody::Publish { .. })
+            | RequestKind::Fanout(_)
+            | RequestKind::Read(Query::History(_) | Query::Presence | Query::PresenceStats)
+    );
+    is_new_work && request.id.number != 0
+}
 
 impl EngineSender {
     /// Creates a mailbox, and returns its sender and receiver.
     pub fn channel() -> (Self, mpsc::Receiver<Event>) {
-        let (tx, rx) = mpsc::channel(ENGINE_MAILBOX_LEN);
-        (Self(tx), rx)
+        let (queue, receiver) = mpsc::channel(ENGINE_MAILBOX_LEN);
+        (Self { queue, overload: OverloadFlag::default() }, receiver)
     }
 
-    /// Queues an event, unless the mailbox is full.
+    /// The flag that all senders of this mailbox share.
+    pub fn overload(&self) -> &OverloadFlag {
+        &self.overload
+    }
+
+    /// Queues an event, unless the mailbox is full, or it is new work for an overloaded engine.
     pub fn try_push(&self, event: Event) -> Result<(), Busy> {
-        self.0.try_send(event).map_err(|_| Busy)
+        if self.overload.is_set() && matches!(&event, Event::Request(it) if may_be_refused(it)) {
+            return Err(Busy);
+        }
+        self.queue.try_send(event).map_err(|_| Busy)
     }
 
     /// The number of queued events.
     pub fn queued(&self) -> usize {
-        self.0.max_capacity() - self.0.capacity()
+        self.queue.max_capacity() - self.queue.capacity()
     }
 
     /// Queues an event, waiting for capacity. Use it only for events that must not be lost, and in tasks that read from
     /// one peer's link, where flow control then applies backpressure to that peer.
     pub async fn push(&self, event: Event) -> Result<(), Busy> {
-        self.0.send(event).await.map_err(|_| Busy)
+        self.queue.send(event).await.map_err(|_| Busy)
     }
 }
 

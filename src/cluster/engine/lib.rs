@@ -1,9 +1,10 @@
 //! The engine: the single task that runs the state machine. It receives events from the frontends' mailbox and frames
-//! from the links, and passes the resulting actions to the [`Executor`]. Its only decision is how to share its
-//! thread with gossip and links: it yields between batches.
+//! from the links, and passes the resulting actions to the [`Executor`]. It decides only when requests start
+//! (`admission`), and how to share its thread with gossip and links: it yields between batches.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+mod admission;
 mod busy_time;
 mod executor;
 mod outputs;
@@ -20,10 +21,11 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, Interval};
 
+use admission::Admission;
 pub use busy_time::BusyTime;
 use executor::ActionBatch;
 pub use executor::Executor;
-use orbweb_client::mailbox::SharedStateMachine;
+use orbweb_client::mailbox::{OverloadFlag, SharedStateMachine};
 use orbweb_client::traces::Tracer;
 use orbweb_delivery::event::{Event, StateMachineStatus, TICK_MS};
 use orbweb_delivery::state_machine::StateMachine;
@@ -43,6 +45,8 @@ const EVENT_BATCH_SIZE: usize = 256;
 /// How long the engine serves one queue before it switches to the next, and how long it runs before it yields to other
 /// tasks on its thread. Most events take a few microseconds.
 const TIME_SLICE_MS: u64 = 2;
+/// A tick that is later than this shows that the thread is saturated.
+const TICK_DELAY_MAX: Duration = Duration::from_millis(10);
 /// Ticks between two status updates.
 const STATUS_INTERVAL_TICKS: u64 = 4;
 
@@ -104,6 +108,8 @@ pub struct Engine {
     pub state_machine: SharedStateMachine,
     /// Events from the frontends and the node.
     pub mailbox: mpsc::Receiver<Event>,
+    /// The flag of the mailbox's senders.
+    pub overload: OverloadFlag,
     /// Closures to run on the state machine.
     pub calls: mpsc::Receiver<EngineCall>,
     /// Executes the actions.
@@ -129,7 +135,9 @@ struct EventQueues {
     tick: Interval,
     tick_due: bool,
     frames: VecDeque<Event>,
+    /// The events from the mailbox that have passed `admission`.
     requests: VecDeque<Event>,
+    admission: Admission,
     links_open: bool,
     /// All senders of the mailbox were dropped.
     mailbox_closed: bool,
@@ -148,6 +156,7 @@ impl EventQueues {
             tick_due: false,
             frames: VecDeque::new(),
             requests: VecDeque::new(),
+            admission: Admission::default(),
             links_open: true,
             mailbox_closed: false,
             has_background_work: false,
@@ -155,6 +164,21 @@ impl EventQueues {
             from_mailbox: Vec::new(),
             results: ActionBatch::default(),
         }
+    }
+
+    /// Passes the events from the mailbox, and the requests that have waited, through admission control.
+    fn admit(&mut self, clock: fn() -> Millis, overload: &OverloadFlag) {
+        let Self { admission, from_mailbox, requests, results, .. } = self;
+        if from_mailbox.is_empty() && admission.waiting() == 0 {
+            return;
+        }
+
+        let now = clock();
+        for event in from_mailbox.drain(..) {
+            admission.offer(event, now, requests, &mut results.actions);
+        }
+        admission.release(now, requests, &mut results.actions);
+        overload.set(admission.is_overloaded(now));
     }
 
     fn is_empty(&self) -> bool {
@@ -233,7 +257,10 @@ impl Engine {
 
     /// Refills each empty queue from its source.
     fn poll_events(&mut self, queues: &mut EventQueues, flags: &WakeFlags) -> Poll<()> {
-        queues.tick_due |= flags.tick.poll(|cx| queues.tick.poll_tick(cx)).is_ready();
+        if let Poll::Ready(due_at) = flags.tick.poll(|cx| queues.tick.poll_tick(cx)) {
+            queues.tick_due = true;
+            queues.admission.tick(due_at.elapsed() > TICK_DELAY_MAX, (self.clock)());
+        }
         while let Poll::Ready(Some(call)) = flags.calls.poll(|cx| self.calls.poll_recv(cx)) {
             let started_at = Instant::now();
             call(&mut self.state_machine.write(), (self.clock)());
@@ -256,8 +283,8 @@ impl Engine {
                 flags.mailbox.poll(|cx| self.mailbox.poll_recv_many(cx, events, EVENT_BATCH_SIZE))
             {
                 queues.mailbox_closed = received == 0;
-                queues.requests.extend(queues.from_mailbox.drain(..));
             }
+            queues.admit(self.clock, &self.overload);
         }
         match queues.is_empty() && !queues.mailbox_closed && !queues.has_background_work {
             true => Poll::Pending,
@@ -306,6 +333,8 @@ impl Engine {
                 summary.time_span.map_or(Some((now, now)), |(first, _)| Some((first, now)));
         }
         queues.has_background_work = machine.has_background_work();
+        let ended_at = summary.time_span.map_or_else(self.clock, |(_, last)| last);
+        queues.admission.record_replies(&results.actions, ended_at);
         summary
     }
 

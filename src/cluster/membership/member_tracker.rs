@@ -346,7 +346,10 @@ impl MemberTracker {
             MemberState::Up => {
                 let stalls = self.stall_detector.stalls_repeatedly(now) && !most_stall(others);
                 let mut health = self.local_health;
-                health.is_disk_blocked |= health.disk_latency.is_some_and(|it| it.is_slow(others));
+
+                // The latency of a write includes the stalls of the process.
+                let disk_latency = health.disk_latency.filter(|_| !metadata.has_stalled);
+                health.is_disk_blocked |= disk_latency.is_some_and(|it| it.is_slow(others));
                 self.impairment.observe(now, stalls, health)
             }
             MemberState::Recovering | MemberState::Joining | MemberState::Leaving => None,

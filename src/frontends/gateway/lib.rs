@@ -414,6 +414,7 @@ fn overload_check<T: Transport>(
         let is_backlogged =
             |shard: &mpsc::Sender<ShardCommand<T>>| shard.capacity() < ACCEPT_QUEUE_LEN / 2;
         loads.is_behind()
+            || engine.overload().is_set()
             || engine.queued() > STATE_MACHINE_QUEUE_MAX
             || shards.iter().all(is_backlogged)
     }
