@@ -30,7 +30,7 @@ import aiohttp
 from harness import API_KEY, Cluster, cluster, token
 from harness.benchmark import add_int_options, format_latencies, machine, parser, percentiles, print_results
 from harness.jetstream import NatsConnection, jetstream
-from harness.light_clients import HANDSHAKE
+from harness.light_clients import HANDSHAKE, masked
 
 NODES = 3
 DATA_BYTES = 128
@@ -73,13 +73,6 @@ class System:
 def payload(number: int) -> str:
     """A JSON string that starts with the number."""
     return f'"{number:08}'.ljust(DATA_BYTES - 1, "x") + '"'
-
-
-def masked(text: str) -> bytes:
-    """Encodes a WebSocket client frame. The mask is zero, so the payload is unchanged."""
-    data = text.encode()
-    size = bytes([0x80 | len(data)]) if len(data) < 126 else b"\xfe" + len(data).to_bytes(2)
-    return b"\x81" + size + bytes(4) + data
 
 
 async def dial(c: Cluster, number: int, channels: list[str]) -> Connection:

@@ -26,6 +26,13 @@ class Response:
     text: str = ""
 
 
+def masked(text: str) -> bytes:
+    """Encodes a WebSocket client frame. The mask is zero, so the payload is unchanged."""
+    data = text.encode()
+    size = bytes([0x80 | len(data)]) if len(data) < 126 else b"\xfe" + len(data).to_bytes(2)
+    return b"\x81" + size + bytes(4) + data
+
+
 class LightClient:
     """One client. It doesn't respond to pings, so a node that must keep it connected needs a long ping interval."""
 
