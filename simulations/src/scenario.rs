@@ -69,6 +69,8 @@ pub(crate) enum Scenario {
     LostStream,
     /// Whole nodes: all replicas of a connected user's record, and of some quiet rooms, are away.
     QuietRooms,
+    /// Whole nodes: far more clients log in and subscribe at once than the engines can serve in time.
+    Crowd,
     /// Whole nodes: the sides of a partition change several times before it heals.
     ChangingSides,
     /// Whole nodes: a partition with two sides, and one node that reaches both.
@@ -139,7 +141,7 @@ impl Scenario {
     /// The scenarios that run one component of each node.
     pub(crate) const COMPONENT: [Self; 2] = [Self::Closings, Self::Bus];
     /// The whole-node scenarios, without [`Self::Fifty`], which takes ten times as long.
-    pub(crate) const WHOLE_NODE: [Self; 59] = [
+    pub(crate) const WHOLE_NODE: [Self; 60] = [
         Self::Smoke,
         Self::KillOwner,
         Self::KillGateway,
@@ -167,6 +169,7 @@ impl Scenario {
         Self::LateResume,
         Self::LostStream,
         Self::QuietRooms,
+        Self::Crowd,
         Self::ChangingSides,
         Self::Bridge,
         Self::Loss,

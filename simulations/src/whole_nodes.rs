@@ -2,8 +2,9 @@
 //! with virtual clients on one thread under a paused clock. A scenario starts such a cluster, injects faults, and waits
 //! for it to quiesce.
 //!
-//! In reading order: [`network`] and [`udp_socket`] deliver datagrams, [`pause_switch`] pauses nodes, [`disks`] stores
-//! their data, and [`entropy`] makes their randomness deterministic. [`faults`] injects faults, and [`foreign_nodes`]
+//! In reading order: [`network`] and [`udp_socket`] deliver datagrams, [`pause_switch`] pauses nodes,
+//! [`slow_engine`] slows them down, [`disks`] stores their data,
+//! and [`entropy`] makes their randomness deterministic. [`faults`] injects faults, and [`foreign_nodes`]
 //! runs nodes that don't belong to the cluster. [`sessions`] adds devices that come and go, and their backend.
 //! [`redis_ports`] connects Redis clients, [`php_site`] runs a PHP application, and [`probe`] checks that a node serves.
 //! [`watcher`] records their status, and [`convergence`] waits for
@@ -31,6 +32,7 @@ pub(crate) mod runner;
 mod scenarios;
 mod sessions;
 pub(crate) mod shrink;
+mod slow_engine;
 mod udp_socket;
 mod watcher;
 
@@ -232,7 +234,7 @@ impl Cluster {
             client_files_max: usize::MAX,
             clocks: clock::clocks(machine),
             threads: Threads::Shared,
-            tasks: pause_switch.tasks(),
+            tasks: pause_switch.tasks(self.network.work_debt(machine)),
             storage: self.disks.borrow_mut().attach(machine),
         };
         self.pause_switches.borrow_mut().insert(machine, pause_switch);

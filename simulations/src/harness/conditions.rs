@@ -56,6 +56,8 @@ pub(crate) struct Conditions {
     pub(crate) extra_latency_ms: BTreeMap<DirectedLink, u64>,
     /// The bandwidth of each link in each direction, in bytes per millisecond, if it is limited.
     pub(crate) bytes_per_ms: Option<u64>,
+    /// How many bytes each engine produces in a millisecond, if work takes time.
+    pub(crate) work_bytes_per_ms: Option<u64>,
     /// Machines whose sockets are stalled. Datagrams to and from them are queued until the buffer is full.
     pub(crate) stalled: BTreeSet<usize>,
     /// Machines whose processes are paused. Datagrams to them are queued until the buffer is full.

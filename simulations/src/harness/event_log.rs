@@ -79,6 +79,7 @@ impl fmt::Display for RunEvent {
                 blocked,
                 extra_latency_ms: slow,
                 bytes_per_ms,
+                work_bytes_per_ms: work,
                 stalled,
                 paused,
             }) => {
@@ -86,7 +87,7 @@ impl fmt::Display for RunEvent {
                     f,
                     "{quality:?}, blocked: {blocked:?}, slow: {slow:?}, stalled: {stalled:?}, "
                 )?;
-                write!(f, "paused: {paused:?}, bytes per ms: {bytes_per_ms:?}")
+                write!(f, "paused: {paused:?}, bytes per ms: {bytes_per_ms:?}, work: {work:?}")
             }
             Self::ClientsSevered => f.write_str("all client connections severed"),
             Self::StepStarted(step, description) => write!(f, "step {step}: {description}"),

@@ -154,6 +154,12 @@ impl Cluster {
         self.trace.log("network healed");
     }
 
+    /// Makes work take time: each engine needs a millisecond for this many bytes that its node sends.
+    pub(crate) fn slow_down(&self, bytes_per_ms: u64) {
+        self.update_conditions(|conditions| conditions.work_bytes_per_ms = Some(bytes_per_ms));
+        self.trace.log(format_args!("engines slowed down to {bytes_per_ms} bytes per ms"));
+    }
+
     pub(crate) fn set_network_quality(&self, quality: NetworkQuality) {
         self.update_conditions(|conditions| conditions.quality = quality);
         self.trace.log(format_args!("{quality:?}"));

@@ -13,6 +13,7 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
+use super::slow_engine::WorkDebt;
 use crate::harness::clock;
 use crate::harness::conditions::{Conditions, DirectedLink};
 use crate::harness::setup::node_of;
@@ -95,6 +96,8 @@ struct State {
     last_arrival: BTreeMap<(SocketAddr, SocketAddr), u64>,
     /// When each link with a limited bandwidth has sent its queue, in microseconds.
     busy_until_us: BTreeMap<DirectedLink, u64>,
+    /// By machine.
+    work_debts: BTreeMap<usize, WorkDebt>,
     /// The links that have delivered a datagram.
     used_links: BTreeSet<DirectedLink>,
     /// How many datagrams were dropped because a receive buffer was full.
@@ -114,6 +117,7 @@ impl Network {
             in_flight: BTreeMap::new(),
             last_arrival: BTreeMap::new(),
             busy_until_us: BTreeMap::new(),
+            work_debts: BTreeMap::new(),
             used_links: BTreeSet::new(),
             overflow_drops: 0,
             trace,
@@ -124,6 +128,11 @@ impl Network {
         }));
         tokio::spawn(network.clone().run());
         network
+    }
+
+    /// The time that the engine of a machine owes for what it sends.
+    pub(super) fn work_debt(&self, machine: usize) -> WorkDebt {
+        self.lock().work_debts.entry(machine).or_default().clone()
     }
 
     /// Binds a socket, taking the address from any earlier socket.
@@ -230,6 +239,13 @@ impl State {
             }
             return;
         }
+        if let Some(bytes_per_ms) = self.conditions.work_bytes_per_ms {
+            self.work_debts
+                .entry(link.from)
+                .or_default()
+                .add(bytes.len() as u64 * 1_000 / bytes_per_ms);
+        }
+
         let Some(queue_ms) = self.enqueue(link, bytes.len()) else { return };
         let quality = self.conditions.quality;
         let copies = 1 + u32::from(self.chance(quality.duplication));

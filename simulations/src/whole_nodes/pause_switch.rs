@@ -9,6 +9,9 @@ use std::time::Instant;
 
 use orbweb_runtime::tasks::{BoxedTask, Spawner};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
+use tokio::task::JoinHandle;
+
+use super::slow_engine::WorkDebt;
 
 /// The pause switch of one node, shared by all of its tasks.
 #[derive(Clone, Default)]
@@ -36,10 +39,16 @@ impl PauseSwitch {
         }
     }
 
-    /// A pausable spawner for the node's tasks.
-    pub(super) fn tasks(&self) -> Spawner {
+    /// A pausable spawner for the node's tasks. Its engine pays the `debt`.
+    pub(super) fn tasks(&self, debt: WorkDebt) -> Spawner {
         let switch = self.clone();
-        Spawner::new(move |task| tokio::spawn(PausableTask { switch: switch.clone(), task }))
+        Spawner::new(move |name, task| {
+            switch.spawn(if name == Some("engine") { debt.clone().charge(task) } else { task })
+        })
+    }
+
+    fn spawn(&self, task: BoxedTask) -> JoinHandle<()> {
+        tokio::spawn(PausableTask { switch: self.clone(), task })
     }
 
     /// A pausable runtime for QUIC's tasks.
@@ -86,7 +95,7 @@ impl Runtime for PausableRuntime {
     }
 
     fn spawn(&self, task: BoxedTask) {
-        self.0.tasks().spawn_isolated(task);
+        self.0.spawn(task);
     }
 
     fn wrap_udp_socket(
@@ -114,7 +123,7 @@ mod tests {
     async fn a_task_makes_no_progress_until_its_node_resumes() {
         let (switch, started_at) = (PauseSwitch::default(), Instant::now());
         let (sender, receiver) = oneshot::channel();
-        switch.tasks().spawn_isolated(async move {
+        switch.tasks(WorkDebt::default()).spawn_isolated(async move {
             sleep(Duration::from_secs(1)).await;
             let _result = sender.send(started_at.elapsed());
         });

@@ -57,6 +57,8 @@ impl RunSpec {
             Scenario::QuietRooms => {
                 Setup { copies: 2, publish_interval_ms: 1_000, ..generated }.resized(None, Some(6))
             }
+            Scenario::Crowd => Setup { copies: 2, publish_interval_ms: 1_000, ..generated }
+                .resized(Some(3), Some(6)),
             Scenario::ChangingSides => Setup {
                 copies: 2,
                 // With the longer interval, many channels are idle on one side.

@@ -5,6 +5,7 @@ mod blips;
 mod bridge;
 mod changing_sides;
 mod clocks;
+mod crowd;
 pub(super) mod cut_off_join;
 mod databases;
 mod disks;
@@ -124,6 +125,7 @@ async fn dispatch(scenario: Scenario, plan: &Plan, cluster: &mut Cluster) -> any
         Scenario::Aftermath => aftermath::run(cluster).await,
         Scenario::LateResume => late_resume::run(cluster).await,
         Scenario::LostStream => lost_stream::run(cluster).await,
+        Scenario::Crowd => crowd::run(cluster).await,
         Scenario::QuietRooms => quiet_rooms::run(cluster).await,
         Scenario::ChangingSides => changing_sides::run(cluster).await,
         Scenario::Bridge => bridge::run(cluster).await,

@@ -17,4 +17,6 @@ orbweb_protocol::rules! {
     SignInNeedsRecord = "sign-in-needs-record",
     /// A token is refused if it may be older than the loss of its user's revocations.
     RefuseOlderTokens = "refuse-older-tokens",
+    /// Subscriptions wait in their shard while those in flight are slow.
+    PaceSubscriptions = "pace-subscriptions",
 }

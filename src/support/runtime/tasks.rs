@@ -110,13 +110,18 @@ pub fn spawn_optional_thread(name: &str, work: impl FnOnce() + Send + 'static) -
 pub type BoxedTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Spawns the tasks that make a node's decisions: its state machines and its membership. A simulation passes its own
-/// spawn function, which can pause a whole node.
+/// spawn function, which can pause a whole node, or slow down one task.
 #[derive(Clone)]
-pub struct Spawner(Arc<dyn Fn(BoxedTask) -> JoinHandle<()> + Send + Sync>);
+pub struct Spawner(Arc<SpawnFn>);
+
+/// Takes a task and its name, unless it is isolated.
+type SpawnFn = dyn Fn(Option<&str>, BoxedTask) -> JoinHandle<()> + Send + Sync;
 
 impl Spawner {
     /// Creates a spawner that spawns each task with this function.
-    pub fn new(spawn: impl Fn(BoxedTask) -> JoinHandle<()> + Send + Sync + 'static) -> Self {
+    pub fn new(
+        spawn: impl Fn(Option<&str>, BoxedTask) -> JoinHandle<()> + Send + Sync + 'static,
+    ) -> Self {
         Self(Arc::new(spawn))
     }
 
@@ -126,7 +131,7 @@ impl Spawner {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) -> JoinHandle<()> {
-        register(name, self.spawn_isolated(supervised(name, true, task)))
+        register(name, (self.0)(Some(name), Box::pin(supervised(name, true, task))))
     }
 
     /// Spawns a background task. Must be called within a tokio runtime.
@@ -135,7 +140,7 @@ impl Spawner {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) -> JoinHandle<()> {
-        self.spawn_isolated(supervised(name, false, task))
+        (self.0)(Some(name), Box::pin(supervised(name, false, task)))
     }
 
     /// Spawns an isolated task, which may fail alone. Must be called within a tokio runtime.
@@ -143,14 +148,14 @@ impl Spawner {
         &self,
         task: impl Future<Output = ()> + Send + 'static,
     ) -> JoinHandle<()> {
-        (self.0)(Box::pin(task))
+        (self.0)(None, Box::pin(task))
     }
 }
 
 impl Default for Spawner {
     /// Spawns tasks on the caller's tokio runtime.
     fn default() -> Self {
-        Self::new(spawn_boxed)
+        Self::new(|_, task| spawn_boxed(task))
     }
 }
 

@@ -8,6 +8,7 @@ use super::Shard;
 use super::pacer::{Pacer, Priority, Turn};
 use crate::connection::{Connection, ConnectionKey};
 use crate::large_reads::LargeReads;
+use crate::mutant::{Rule, is_disabled};
 use crate::refusals::Cause;
 use crate::rules::Rules;
 use crate::session::{Context, Effects, ExpectedReply, OutboundRequest};
@@ -90,6 +91,7 @@ impl StateMachineClient {
         }
 
         if self.pacer.is_full()
+            && !is_disabled(Rule::PaceSubscriptions)
             && let Some(priority) = priority_of(&outbound, connection)
         {
             let channel = outbound.channel.clone();
@@ -197,6 +199,10 @@ fn priority_of<S>(outbound: &OutboundRequest, connection: &Connection<S>) -> Opt
         Some(ExpectedReply::ServerSide { .. }) if connection.session.is_connecting() => {
             let is_first = outbound.channel.inbox_user().is_some();
             Some(if is_first { Priority::Login } else { Priority::Connected })
+        }
+        // The subscriptions that the client of a dialect asks for are of this kind.
+        Some(ExpectedReply::ServerSide { .. }) if connection.session.dialect.is_some() => {
+            Some(Priority::Connected)
         }
         _ => None,
     }

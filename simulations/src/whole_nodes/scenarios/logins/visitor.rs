@@ -21,7 +21,7 @@ const VISIT_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 const GREETING: &str = "welcome";
 
-type Connection = WebSocketClient<MemorySocket>;
+pub(crate) type Connection = WebSocketClient<MemorySocket>;
 
 /// The token of a Centrifuge client.
 pub(crate) enum Token {
