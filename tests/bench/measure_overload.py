@@ -204,7 +204,7 @@ def rows_of(found: dict) -> list[tuple[str, str]]:
 
 
 def main() -> None:
-    arguments = add_int_options(parser(__doc__, "overload"), {"seconds": (16, "the length of an overload")})
+    arguments = add_int_options(parser(__doc__, "overload"), {"seconds": (12, "the length of an overload")})
     arguments.add_argument("--kinds", nargs="*", choices=KINDS, default=KINDS, help="the kinds of requests [all]")
     arguments.add_argument("--factors", nargs="+", type=int, default=[1, 3, 10], help="multiples of the best rate")
     arguments.add_argument("--nats", type=pathlib.Path, help="a nats-server binary")
