@@ -92,7 +92,7 @@ fn ten_times_the_capacity_leaves_the_useful_rate_and_ends_by_itself() {
         assert!(model.run(10 * capacity, 8_000) > 0.9 * capacity as f64, "{capacity}");
         assert!(model.longest_ms() < CALLER_TIMEOUT_MS);
 
-        model.run(0, 3_000);
+        model.run(0, CALLER_TIMEOUT_MS);
         model.run(capacity, 2_000);
         assert_eq!((model.refused, model.longest_ms()), (0, distance_ms));
     }
