@@ -136,7 +136,7 @@ pub enum ShardMessage {
     /// A delivery for all subscribers of its channel on the shard.
     Deliver(SharedDelivery),
     /// An ordering barrier. After all earlier messages, the shard must respond with
-    /// [`RequestKind::Barrier`](orbweb_delivery::event::RequestKind::Barrier) for this channel.
+    /// [`RequestKind::Barrier`] for this channel.
     Barrier {
         /// The channel whose earlier deliveries the shard must have handled.
         channel: Channel,
