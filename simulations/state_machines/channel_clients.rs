@@ -27,7 +27,7 @@ pub(crate) enum Resent {
     No,
     /// A side that has lost the key has lost the first publication, too, and announces a gap.
     Maybe,
-    /// It has, and the channel was continued without its replicas. Its subscribers get no gap for that.
+    /// The publisher has retried, and an owner has continued the channel without its replicas. Subscribers get no gap.
     WithUnknownKey,
 }
 

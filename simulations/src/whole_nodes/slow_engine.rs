@@ -1,5 +1,5 @@
-//! Makes work take time. A node's engine pays for the bytes that the node sends to its peers, and does nothing else until
-//! it has paid. Links and gossip go on meanwhile, as they do between the time slices of a real engine.
+//! Simulates CPU time. A node's engine sleeps in proportion to the bytes that the node sends to its peers. Links and gossip
+//! go on meanwhile, as they do between the time slices of a real engine.
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;

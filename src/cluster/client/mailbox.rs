@@ -79,7 +79,7 @@ impl OverloadFlag {
     }
 }
 
-/// Whether a request is new work of a caller that can be told to retry. Users of values wait instead, as for a slow Redis.
+/// Whether load shedding may refuse a request with a retryable error. Requests for values get backpressure instead.
 pub fn may_be_refused(request: &Request) -> bool {
     let is_new_work = matches!(
         request.kind,

@@ -1,7 +1,7 @@
 //! Admission control for the requests of all frontends. Under overload, requests wait here, where that costs nothing.
 //! In the queues of links, owners and disks they would time out after most of their work is done.
 //!
-//! [`Window`] decides how many may start. Those of clients that would wait too long are refused.
+//! [`Window`] limits how many start. The engine refuses a request that would wait too long, if its caller can retry.
 mod window;
 
 use std::collections::{HashSet, VecDeque};
@@ -13,7 +13,7 @@ use orbweb_protocol::peer::{OperationBody, Query};
 use orbweb_protocol::time::Millis;
 use window::Window;
 
-/// A shorter wait is taken for a burst, and refuses nothing.
+/// The engine refuses no new request until the oldest has waited this long, so a short burst passes.
 const BURST_MS: u64 = 250;
 /// A request that has waited this long is refused. Its caller gives up after 5 s, and the work takes time, too.
 const WAIT_MS_MAX: u64 = 2_500;

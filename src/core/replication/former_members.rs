@@ -4,8 +4,8 @@
 //! So each remaining node first recalls the promises, from so many former members that each of their majorities includes
 //! one. Their replica sets come with the promises, so no claim decides on its data before that.
 //!
-//! Removed members that have gone can't be asked, and aren't waited for. A remaining member is, if it could have formed a
-//! majority with them: it may know a later set.
+//! The node doesn't wait for removed members that are gone. It waits for a remaining member that could have formed a
+//! majority with them, because that member may know a later replica set.
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::backoff::Backoff;

@@ -130,7 +130,7 @@ impl<F: LogFiles> DiskLog<F> {
         if let Some(last) = self.unsynced.take() {
             self.adopt_earlier_files(last);
         } else if self.next_number == 1 {
-            // A segment without a manifest counts as a loss, so the first write must not be able to leave one.
+            // The manifest comes first: after a crash, a segment without one would count as data loss.
             let _repeated_after_write = self.manifest.write(&mut self.files);
         }
 

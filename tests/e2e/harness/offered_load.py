@@ -19,12 +19,12 @@ TIMEOUT_S = 5.0
 # Closing with this option leaves no port in TIME_WAIT.
 NO_LINGER = struct.pack("ii", 1, 0)
 UPGRADE = HANDSHAKE.format(query="", host="127.0.0.1", headers="Connection: Upgrade\r\n").encode()
-# Finds the number of a reply, and the first letter of its result or "error".
+# Captures the id of a reply, and the first character of its next JSON key. That is "e" only for "error".
 REPLY = re.compile(rb'\{"id":(\d+),"(.)')
 
 # Takes the start of a request, and whether it has succeeded.
 Report = Callable[[float, bool], None]
-# What a client sends, the text that it then awaits, and how often.
+# One step of a login: the request, the expected text in each reply, and the number of replies.
 Step = tuple[bytes, bytes, int]
 
 

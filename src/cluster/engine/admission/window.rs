@@ -14,7 +14,7 @@ const COST: u32 = 2;
 const CREDITS_MAX: u32 = 512 * COST;
 /// This many requests may always be in flight. They hardly queue, so their latency is that of distance and disks.
 const IN_FLIGHT_MIN: usize = 32;
-/// A reply is fast if it has queued for less than the first time, and slow beyond the second.
+/// Two limits of the queueing delay: a reply is fast below the first, and slow above the second.
 const QUEUEING_MS: [f32; 2] = [100.0, 250.0];
 /// The limit of the latency without queueing. A longer one comes from a failover.
 const BASE_LATENCY_MS_MAX: f32 = 1_000.0;

@@ -200,7 +200,7 @@ fn priority_of<S>(outbound: &OutboundRequest, connection: &Connection<S>) -> Opt
             let is_first = outbound.channel.inbox_user().is_some();
             Some(if is_first { Priority::Login } else { Priority::Connected })
         }
-        // The subscriptions that the client of a dialect asks for are of this kind.
+        // The session handles the subscriptions of a Pusher client as server-side ones.
         Some(ExpectedReply::ServerSide { .. }) if connection.session.dialect.is_some() => {
             Some(Priority::Connected)
         }

@@ -107,7 +107,7 @@ impl Stream {
         let Some(&ForkGap { last, gap_offset }) = gaps.last() else { return };
 
         // The clients of a continuation have passed its beginning, but no fork says what they have seen there. So this gap
-        // has a position that nobody passes.
+        // applies to every client before it.
         if positions.iter().any(|it| self.is_in_beginning(*it)) {
             gaps.push(ForkGap { gap_offset, ..self.new_loss_marker(last.epoch.epoch) });
         }
