@@ -148,6 +148,7 @@ fn cluster_state(
         with_disk: verdict.with_disk.clone(),
         is_minority: verdict.is_minority,
         absent: verdict.unseen.iter().map(NodeName::to_string).collect(),
+        has_unseen_member: !verdict.unseen.is_empty(),
         is_discovering: false,
         zones,
         view,

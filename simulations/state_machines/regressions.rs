@@ -56,6 +56,8 @@ const OTHER_SEEDS: &[(Scenario, u64)] = &[
     (Scenario::Chaos, 158_573_280),
     // A replica returns to a continuation with an earlier part of its beginning.
     (Scenario::Chaos, 3_740_168_907),
+    // A history is removed after a power loss, while the only disk with its last publication is away.
+    (Scenario::Blackouts, 3_152_635_247),
 ];
 /// Plans that have shown a bug with one seed only.
 const SEEDED_PLANS: &[(&str, u64)] = &[

@@ -249,6 +249,7 @@ fn standalone_cluster_state(id: &NodeId, config: &Config) -> ClusterState {
         is_minority: false,
         protocol_version: PROTOCOL_MAX,
         absent: Vec::new(),
+        has_unseen_member: false,
         is_discovering: false,
     }
 }

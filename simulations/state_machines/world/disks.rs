@@ -100,7 +100,7 @@ impl World {
             ownership.require_synced_votes();
         }
         if let Some(votes) = &recovered.votes {
-            ownership.restore_votes(votes, Millis(self.now));
+            ownership.restore_votes(votes, recovered.stopped_cleanly, Millis(self.now));
         }
         for (slot, recovered) in recovered.into_slots() {
             ownership.restore(slot, recovered, Millis(self.now), self.now);

@@ -72,6 +72,7 @@ pub(crate) fn cluster_state(
         is_minority: false,
         protocol_version: PROTOCOL_MAX,
         absent: Vec::new(),
+        has_unseen_member: false,
         is_discovering: false,
         placement: placement(&view, &zones, slots),
         planned: placement(&planned, &zones, slots),

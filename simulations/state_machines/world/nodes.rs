@@ -262,6 +262,7 @@ impl World {
         state.memberships = memberships;
         state.is_minority = verdict.is_minority;
         state.absent = absent;
+        state.has_unseen_member = !verdict.unseen.is_empty();
         state.has_quorum = verdict.has_quorum;
         state.with_disk.clone_from(&verdict.with_disk);
         self.dispatch(node_id, Event::ClusterState(cluster))

@@ -92,6 +92,7 @@ fn build_cluster_state(
             .cloned()
             .chain(quorum.unseen.iter().map(NodeName::to_string))
             .collect(),
+        has_unseen_member: !quorum.unseen.is_empty(),
         placement: cache.placement(view, &zones, slots),
         planned: cache.placement(&planned, &zones, slots),
         zones,
@@ -206,6 +207,7 @@ fn is_same(left: &ClusterState, right: &ClusterState) -> bool {
         && left.memberships == right.memberships
         && left.is_minority == right.is_minority
         && left.absent == right.absent
+        && left.has_unseen_member == right.has_unseen_member
         && left.is_discovering == right.is_discovering
         && left.has_quorum == right.has_quorum
         && left.with_disk == right.with_disk

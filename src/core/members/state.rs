@@ -56,6 +56,8 @@ pub struct ClusterState {
     /// Nodes that may have the values of a slot whose replica set no node knows: the members on this node's disk that it
     /// hasn't seen since, and without `bootstrap_expect`, the missing seeds.
     pub absent: Vec<String>,
+    /// Whether one of those is a member on this node's disk.
+    pub has_unseen_member: bool,
     /// Whether this joining node expects nodes that are in none of these fields yet: it has links to them, or they are
     /// seeds that may still answer. They may be members.
     pub is_discovering: bool,

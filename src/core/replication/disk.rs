@@ -41,6 +41,8 @@ pub struct Disk {
     pub(crate) predecessors: Vec<Predecessor>,
     /// When it did so. Those runs may have granted read leases until then.
     pub(crate) restored_at: Option<Millis>,
+    /// The same, if the last run has ended without a final sync.
+    pub(crate) crash_recovered_at: Option<Millis>,
 }
 
 /// The protocol's part in a batch of writes.
@@ -60,6 +62,11 @@ impl Disk {
     /// Sets what waits for the disk. Call this before the first event.
     pub fn set_policy(&mut self, policy: SyncPolicy) {
         self.policy = policy;
+    }
+
+    /// Records that the restored run has ended without a final sync.
+    pub fn record_crash(&mut self, now: Millis) {
+        self.crash_recovered_at = Some(now);
     }
 
     /// Selects the changes that wait for the disk.

@@ -166,6 +166,13 @@ impl<A: Replicated> Node<A> {
         !set.missing.is_empty() || !set.replicas.is_empty() && set.replicas.iter().all(is_missing)
     }
 
+    /// Whether only an absent member may have acknowledged changes that are kept for `ttl_ms`. One disk suffices for an
+    /// acknowledgement, so after a power loss the other replicas may lack the last ones.
+    pub fn may_have_lost_unsynced(&self, ttl_ms: u64, now: Millis) -> bool {
+        let is_recent = self.disk.crash_recovered_at.is_some_and(|at| now.since(at) < ttl_ms);
+        is_recent && self.cluster.has_unseen_member
+    }
+
     /// The nodes to which this node replicates a slot that it owns.
     pub fn replication_targets(&self, slot: Slot) -> Vec<Incarnation> {
         match self.large_slots.contains(&slot) {

@@ -68,6 +68,8 @@ orbweb_protocol::rules! {
     RangesImplyDeletions = "ranges-imply-deletions",
     /// An owner exports nothing to a backup while only missing nodes may have some of its slot's data.
     ExportNeedsReplica = "export-needs-replica",
+    /// After a power loss, a history is removed only when all disks that may have its last publications are back.
+    RemovalNeedsDisks = "removal-needs-disks",
     /// A restored publication is appended only right after its predecessor.
     RestoreContinuesStream = "restore-continues-stream",
     /// A restored publication is skipped only if the one in its place is committed.

@@ -239,7 +239,11 @@ impl Persistence {
         self.health.record_sync(on_disk.cluster_time_ms, 0);
 
         if let Some(votes) = on_disk.votes.take() {
-            self.engine.call(move |machine, now| machine.disk().restore_votes(&votes, now)).await;
+            let stopped_cleanly = on_disk.stopped_cleanly;
+            let restore = move |machine: &mut StateMachine, now| {
+                machine.disk().restore_votes(&votes, stopped_cleanly, now);
+            };
+            self.engine.call(restore).await;
         }
         for (slot, on_disk) in on_disk.into_slots() {
             let mut rest = Some(on_disk);

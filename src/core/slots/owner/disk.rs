@@ -78,8 +78,11 @@ impl DiskState<'_> {
     }
 
     /// Restores the votes of the previous run. Call this before the first cluster state is set.
-    pub fn restore_votes(&mut self, votes: &Votes, now: Millis) {
+    pub fn restore_votes(&mut self, votes: &Votes, stopped_cleanly: bool, now: Millis) {
         self.replication.restore_votes(votes, now, self.node);
+        if !stopped_cleanly {
+            self.node.disk.record_crash(now);
+        }
     }
 
     /// Records that a write takes too long. It may still succeed.

@@ -82,7 +82,11 @@ impl Cluster {
         let (restarted, now) = (Incarnation(node.0 + RESTART_OFFSET), Millis(self.mesh.now));
         let (mut machine, on_disk) =
             (StateMachine::new(restarted, SETTINGS, 9), self.disks.read(node));
-        machine.disk().restore_votes(on_disk.votes.as_ref().expect("votes"), now);
+        machine.disk().restore_votes(
+            on_disk.votes.as_ref().expect("votes"),
+            on_disk.stopped_cleanly,
+            now,
+        );
         on_disk
             .into_slots()
             .for_each(|(slot, data)| machine.disk().restore(slot, data, now, now.0));
@@ -371,4 +375,21 @@ fn a_slow_disk_delays_only_values_and_a_lost_vote_is_requested_again() {
     cluster.mesh.drop_if = |_| false;
     cluster.run(3_000);
     assert_eq!(cluster.request(third, read()).map(lock_holder), Some(Some("a".into())));
+}
+
+#[test]
+fn after_a_power_loss_a_history_is_removed_only_when_all_disks_are_back() {
+    let (mut cluster, nodes) = Cluster::with_lock(true);
+    cluster.mesh.machines.clear();
+    let early = [nodes[0], nodes[1]].map(|node| cluster.start(node));
+    let state = ClusterState { has_unseen_member: true, ..cluster.mesh.cluster_state(&early, &[]) };
+    cluster.mesh.set_cluster_state(&early, &state);
+    cluster.run(8_000);
+
+    let removal = || RequestKind::Operation(OperationBody::RemoveHistory);
+    assert_eq!(cluster.request(early[0], removal()), Some(Reply::Failed(ErrorCode::NoReplica)));
+
+    cluster.start(nodes[2]);
+    cluster.show_all();
+    assert_eq!(cluster.request(early[0], removal()), Some(Reply::Changed { copies: 2 }));
 }

@@ -1,4 +1,5 @@
 //! Removes the publications from a channel's history, for the server API. The stream keeps its last position.
+use crate::mutant::{Rule, is_disabled};
 use crate::slot::node_state::SlotContext;
 use crate::slot::outcomes::{OperationStatus, SequencedOperation};
 use crate::slot::owned::OwnedSlot;
@@ -26,6 +27,9 @@ impl OwnedSlot<'_> {
         // The publications to remove may exist only on missing nodes, and no live node knows their positions.
         if self.owner.may_miss_data(cx.now) {
             return Some(Outcome::Failed(ErrorCode::Internal));
+        }
+        if cx.node.may_have_lost_unsynced(ttl_ms, cx.now) && !is_disabled(Rule::RemovalNeedsDisks) {
+            return Some(Outcome::Failed(ErrorCode::NoReplica));
         }
         if !self.owner.accepts_changes() {
             return Some(Outcome::Failed(ErrorCode::TooManyRequests));
