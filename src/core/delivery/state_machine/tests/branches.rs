@@ -187,7 +187,7 @@ struct Absence {
 }
 
 /// Subscribes a client to alice's inbox from a position.
-fn resume(mesh: &mut Mesh, node: Incarnation, recover: Recover) -> Subscribed {
+pub(super) fn resume(mesh: &mut Mesh, node: Incarnation, recover: Recover) -> Subscribed {
     match mesh.request(node, RequestKind::Subscribe { client: ClientId(1), info: None, recover }) {
         Reply::Subscribed(subscribed) => subscribed,
         other => panic!("not subscribed: {other:?}"),

@@ -1,4 +1,5 @@
 //! Values survive restarts of nodes with disks, in any order. Disks are written only when a test says so.
+use super::branches::resume;
 use super::journal::Disks;
 use super::locks::{is_granted, key, lock, lock_holder, read, unlock};
 use super::*;
@@ -92,6 +93,16 @@ impl Cluster {
             .for_each(|(slot, data)| machine.disk().restore(slot, data, now, now.0));
         self.mesh.machines.insert(restarted, machine);
         restarted
+    }
+
+    /// Starts two nodes from their disks, which also list a third.
+    fn start_without_member(&mut self, nodes: [Incarnation; 2]) -> [Incarnation; 2] {
+        let started = nodes.map(|node| self.start(node));
+        let state =
+            ClusterState { has_unseen_member: true, ..self.mesh.cluster_state(&started, &[]) };
+        self.mesh.set_cluster_state(&started, &state);
+        self.run(8_000);
+        started
     }
 
     /// The lock's slot, as a node's disk has it.
@@ -381,10 +392,7 @@ fn a_slow_disk_delays_only_values_and_a_lost_vote_is_requested_again() {
 fn after_a_power_loss_a_history_is_removed_only_when_all_disks_are_back() {
     let (mut cluster, nodes) = Cluster::with_lock(true);
     cluster.mesh.machines.clear();
-    let early = [nodes[0], nodes[1]].map(|node| cluster.start(node));
-    let state = ClusterState { has_unseen_member: true, ..cluster.mesh.cluster_state(&early, &[]) };
-    cluster.mesh.set_cluster_state(&early, &state);
-    cluster.run(8_000);
+    let early = cluster.start_without_member([nodes[0], nodes[1]]);
 
     let removal = || RequestKind::Operation(OperationBody::RemoveHistory);
     assert_eq!(cluster.request(early[0], removal()), Some(Reply::Failed(ErrorCode::NoReplica)));
@@ -392,4 +400,26 @@ fn after_a_power_loss_a_history_is_removed_only_when_all_disks_are_back() {
     cluster.start(nodes[2]);
     cluster.show_all();
     assert_eq!(cluster.request(early[0], removal()), Some(Reply::Changed { copies: 2 }));
+}
+
+#[test]
+fn after_a_power_loss_a_client_gets_no_publication_of_a_late_disk_again() {
+    let (mut cluster, _) = Cluster::with_lock(true);
+    let [owner, follower, third] = cluster.mesh.roles();
+    cluster.mesh.publish(owner, "on two disks");
+    cluster.run(100);
+    cluster.mesh.publish(owner, "on one disk");
+    let seen = resume(&mut cluster.mesh, third, Recover::No).position.expect("a stream");
+    cluster.mesh.machines.retain(|node, _| *node == owner);
+    cluster.disks.sync(&mut cluster.mesh);
+    cluster.mesh.machines.clear();
+
+    let [_, early] = cluster.start_without_member([follower, third]);
+    assert!(!resume(&mut cluster.mesh, early, Recover::From(seen)).recovered);
+    cluster.mesh.take_publications();
+
+    cluster.start(owner);
+    cluster.show_all();
+    assert_eq!(cluster.mesh.history_len(early), Ok(2));
+    assert_eq!(cluster.mesh.take_publications(), []);
 }

@@ -10,7 +10,6 @@ use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Incarnation, Position, StreamEpoch};
 use orbweb_protocol::message::{HistoryQuery, READ_LEN_MAX, Recover};
 use orbweb_protocol::peer::{Replay, Response, Subscribed};
-use orbweb_protocol::time::Millis;
 use orbweb_protocol::user::{Stamp, UserState};
 use orbweb_streams::stream::{CATCH_UP_LEN_MAX, Resume};
 
@@ -79,7 +78,7 @@ impl OwnedSlot<'_> {
             return ErrorCode::Internal.into();
         }
         if matches!(resume, Resume::Unrecoverable | Resume::UnknownEpoch)
-            && self.must_record_lost(channel, recover.position(), subscriber, cx.now)
+            && self.must_record_lost(channel, recover.position(), subscriber, cx)
             && let Some(marker) = self.record_lost(channel, cx)
         {
             // If the client continued before the commit, the next owner could lack the marker.
@@ -117,7 +116,7 @@ impl OwnedSlot<'_> {
         channel: &Channel,
         position: Option<Position>,
         subscriber: Subscriber,
-        now: Millis,
+        cx: &SlotContext<'_>,
     ) -> bool {
         let Some(stream) = self.stream(channel) else { return false };
         if position.is_some_and(|it| stream.is_only_behind(it)) {
@@ -130,13 +129,15 @@ impl OwnedSlot<'_> {
             Subscriber::CatchingUp => received.is_some() && !is_disabled(Rule::RecordLostCatchUp),
             // A new client's position is usually just outdated. Or the client has moved here from another side of a
             // partition, which mustn't cost all other clients a gap. So it counts only if this stream may have replaced
-            // one whose replicas are missing.
+            // one whose replicas are missing, or if a power loss may have left its end on a missing disk only.
             Subscriber::New => {
-                let won_at = self.owner.won_at();
-                self.owner.may_miss_data(won_at)
-                    && now.since(won_at) < stream.options().history_ttl_ms
-                    && received.is_some_and(|it| stream.began_after(it))
-                    && !is_disabled(Rule::RecordLostResume)
+                let (won_at, ttl_ms) = (self.owner.won_at(), stream.options().history_ttl_ms);
+                let may_be_replaced = self.owner.may_miss_data(won_at)
+                    && cx.now.since(won_at) < ttl_ms
+                    && received.is_some_and(|it| stream.began_after(it));
+                let may_lack_end = cx.node.may_have_lost_unsynced(ttl_ms, cx.now)
+                    && received.is_some_and(|it| !stream.is_on_branch(it));
+                (may_be_replaced || may_lack_end) && !is_disabled(Rule::RecordLostResume)
             }
         }
     }
