@@ -9,6 +9,7 @@ use orbweb_runtime::tasks::lock;
 
 use super::frames::{FrameError, LANE_FRAME_BYTES_MAX, WireFrame, encode_direct};
 use orbweb_protocol::peer::PeerFrame;
+use orbweb_protocol::repeated_payload::{LastPayload, PROTOCOL_OF_REPEATED_PAYLOADS};
 
 /// Bytes taken from the queue for one write: enough to fill packets. They stop counting towards the queue's limit, but
 /// are small compared with it.
@@ -67,6 +68,8 @@ struct FrameQueue {
     /// The totals of the chunks and the buffer.
     frames: usize,
     bytes: usize,
+    /// What the peer will remember once it has read the frames that were encoded into this queue.
+    last_payload: LastPayload,
 }
 
 impl FrameQueue {
@@ -121,20 +124,23 @@ impl LinkBacklog {
         Ok(queued)
     }
 
-    /// Encodes a frame into the queue. After any error, the queue is as it was.
+    /// Encodes a frame into the queue, for a link with this protocol version. After any error, the queue has the same frames.
     pub(super) fn try_encode(
         &self,
         frame: &PeerFrame,
+        version: u16,
     ) -> Result<Result<Queued, BacklogFull>, FrameError> {
-        let mut queue = lock(&self.queue);
+        let queue = &mut *lock(&self.queue);
         let (len, capacity) = (queue.buffer.len(), queue.buffer.capacity());
+        let last = (version >= PROTOCOL_OF_REPEATED_PAYLOADS).then_some(&mut queue.last_payload);
         let result =
-            encode_direct(frame, &mut queue.buffer).map(|bytes| self.admit(&mut queue, bytes));
+            encode_direct(frame, last, &mut queue.buffer).map(|bytes| self.admit(queue, bytes));
         if matches!(result, Ok(Ok(_))) {
             queue.end_buffered_frame();
         } else {
             queue.buffer.truncate(len);
             queue.buffer.shrink_to(capacity);
+            queue.last_payload = LastPayload::default();
         }
         result
     }
@@ -170,6 +176,11 @@ impl LinkBacklog {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::frames::{LaneFrame, split_frame};
+    use orbweb_protocol::channel::Channel;
+    use orbweb_protocol::ids::Slot;
+    use orbweb_protocol::link::{PROTOCOL_MAX, PROTOCOL_MIN};
+    use orbweb_protocol::message::Message;
 
     fn wire_frame(head: usize, body: usize) -> WireFrame {
         WireFrame { head: vec![1; head].into(), body: vec![2; body].into() }
@@ -221,17 +232,46 @@ mod tests {
         }
     }
 
+    fn ephemeral(byte: u8) -> PeerFrame {
+        let message = Message { data: vec![byte; 1_000].into(), ..Message::default() };
+        let channel = Channel::parse("news").unwrap();
+        PeerFrame::Ephemeral { slot: Slot(0), channel, message: message.into() }
+    }
+
+    #[test]
+    fn a_repeated_payload_is_queued_once_unless_its_frame_was_dropped_or_the_peer_is_old() {
+        let (first, second) = (ephemeral(1), ephemeral(2));
+        for (version, copies) in [(PROTOCOL_MAX, 2), (PROTOCOL_MIN, 4)] {
+            let backlog = LinkBacklog::new(BacklogLimits { frames: 2, bytes: 10_000 });
+            let mut chunks = Vec::new();
+            for (frame, next) in [(&first, &second), (&second, &first)] {
+                assert!(backlog.try_encode(frame, version).unwrap().is_ok());
+                assert!(backlog.try_encode(frame, version).unwrap().is_ok());
+                assert_eq!(backlog.try_encode(next, version).unwrap(), Err(BacklogFull));
+                backlog.take(&mut chunks);
+            }
+
+            let (mut stream, mut last) = (chunks.concat()[..].into(), LastPayload::default());
+            assert_eq!(bytes::BytesMut::len(&stream) / 1_000, copies);
+            for expected in [&first, &first, &second, &second] {
+                let payload = split_frame(&mut stream, 10_000).unwrap().unwrap();
+                let frame = LaneFrame::parse(payload, &mut last).unwrap();
+                assert_eq!(frame, LaneFrame::Direct(expected.clone()));
+            }
+        }
+    }
+
     #[test]
     fn a_frame_that_is_refused_after_its_encoding_leaves_no_bytes() {
         let frame = |bytes| PeerFrame::Bus { packet: vec![7; bytes].into() };
         let backlog = LinkBacklog::new(BacklogLimits { frames: 9, bytes: 100 });
-        assert_eq!(backlog.try_encode(&frame(1)).unwrap(), Ok(Queued::First));
-        assert_eq!(backlog.try_encode(&frame(100)).unwrap(), Err(BacklogFull));
-        assert!(backlog.try_encode(&frame(LANE_FRAME_BYTES_MAX)).is_err());
-        assert_eq!(backlog.try_encode(&frame(2)).unwrap(), Ok(Queued::Later));
+        assert_eq!(backlog.try_encode(&frame(1), PROTOCOL_MIN).unwrap(), Ok(Queued::First));
+        assert_eq!(backlog.try_encode(&frame(100), PROTOCOL_MIN).unwrap(), Err(BacklogFull));
+        assert!(backlog.try_encode(&frame(LANE_FRAME_BYTES_MAX), PROTOCOL_MIN).is_err());
+        assert_eq!(backlog.try_encode(&frame(2), PROTOCOL_MIN).unwrap(), Ok(Queued::Later));
         let (mut chunks, mut expected) = (Vec::new(), Vec::new());
         for bytes in [1, 2] {
-            encode_direct(&frame(bytes), &mut expected).unwrap();
+            encode_direct(&frame(bytes), None, &mut expected).unwrap();
         }
         assert_eq!((backlog.take(&mut chunks), chunks.concat()), (2, expected));
     }

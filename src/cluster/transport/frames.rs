@@ -8,6 +8,7 @@ use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::link::{LinkFrame, LinkFrameError};
 pub use orbweb_protocol::peer::FRAME_BYTES_MAX;
 use orbweb_protocol::peer::PeerFrame;
+use orbweb_protocol::repeated_payload::LastPayload;
 
 /// Maximum payload size of a frame on a lane: kind, relay header and peer frame.
 pub(super) const LANE_FRAME_BYTES_MAX: usize = RELAY_HEADER_BYTES + FRAME_BYTES_MAX;
@@ -20,6 +21,8 @@ const INITIAL_CAPACITY: usize = 512;
 const LENGTH_BYTES: usize = 4;
 const DIRECT: u8 = 0;
 const RELAY: u8 = 1;
+/// A direct frame that may refer to the last large payload in the lane's earlier frames of this kind.
+const CHAINED: u8 = 2;
 const RELAY_HEADER_BYTES: usize = 1 + 16 + 16;
 
 /// Why a frame could not be encoded or read.
@@ -84,13 +87,21 @@ impl WireFrame {
 }
 
 /// Appends a peer frame with its length and kind, and returns the size of all three. After an error, `out` may end with
-/// a part of it.
-pub(super) fn encode_direct(frame: &PeerFrame, out: &mut Vec<u8>) -> Result<usize, FrameError> {
+/// a part of it. `last` is the state of the only lane that gets the frame, if its peer decodes repeated payloads.
+pub(super) fn encode_direct(
+    frame: &PeerFrame,
+    last: Option<&mut LastPayload>,
+    out: &mut Vec<u8>,
+) -> Result<usize, FrameError> {
     let start = out.len();
     out.reserve(INITIAL_CAPACITY.saturating_sub(start));
     out.put_u32_le(0);
-    out.put_u8(DIRECT);
-    frame.encode(out)?;
+    out.put_u8(if last.is_some() { CHAINED } else { DIRECT });
+    match last {
+        Some(last) => last.scope(|| frame.encode(out))?,
+        None => frame.encode(out)?,
+    }
+
     let payload_len = out.len() - start - LENGTH_BYTES;
     if payload_len > FRAME_BYTES_MAX {
         return Err(FrameError::TooLong { bytes: payload_len, limit: FRAME_BYTES_MAX });
@@ -105,7 +116,7 @@ pub(super) struct EncodedFrame(Bytes);
 impl EncodedFrame {
     pub(super) fn new(frame: &PeerFrame) -> Result<Self, FrameError> {
         let mut bytes = Vec::new();
-        encode_direct(frame, &mut bytes)?;
+        encode_direct(frame, None, &mut bytes)?;
         Ok(Self(bytes.into()))
     }
 
@@ -135,10 +146,11 @@ pub enum LaneFrame {
 }
 
 impl LaneFrame {
-    /// Parses the payload of a frame.
-    pub fn parse(mut payload: Bytes) -> Result<Self, FrameError> {
+    /// Parses the payload of a lane's next frame.
+    pub fn parse(mut payload: Bytes, last: &mut LastPayload) -> Result<Self, FrameError> {
         match payload.try_get_u8() {
             Ok(DIRECT) => Ok(Self::Direct(decode(&payload)?)),
+            Ok(CHAINED) => Ok(Self::Direct(last.scope(|| decode(&payload))?)),
             Ok(RELAY) if payload.len() >= RELAY_HEADER_BYTES - 1 => {
                 let (to, origin) = (payload.get_u128_le(), payload.get_u128_le());
                 Ok(Self::Relay { to: Incarnation(to), origin: Incarnation(origin), frame: payload })
@@ -235,15 +247,19 @@ mod tests {
         BytesMut::from(&[&frame.head[..], &frame.body[..]].concat()[..])
     }
 
+    fn parse(payload: Bytes) -> Result<LaneFrame, FrameError> {
+        LaneFrame::parse(payload, &mut LastPayload::default())
+    }
+
     #[test]
     fn direct_and_relayed_frames_round_trip() {
         let encoded = EncodedFrame::new(&FRAME).unwrap();
         let mut stream = bytes(&encoded.direct());
         stream.unsplit(bytes(&encoded.relay(Incarnation(1), Incarnation(2))));
         let direct = split_frame(&mut stream, 100).unwrap().unwrap();
-        assert_eq!(LaneFrame::parse(direct).unwrap(), LaneFrame::Direct(FRAME));
+        assert_eq!(parse(direct).unwrap(), LaneFrame::Direct(FRAME));
         let relayed = split_frame(&mut stream, 100).unwrap().unwrap();
-        let LaneFrame::Relay { to, origin, frame } = LaneFrame::parse(relayed).unwrap() else {
+        let LaneFrame::Relay { to, origin, frame } = parse(relayed).unwrap() else {
             panic!("not relayed");
         };
         assert_eq!((to, origin), (Incarnation(1), Incarnation(2)));
@@ -270,8 +286,8 @@ mod tests {
 
     #[test]
     fn a_malformed_payload_is_an_error_not_a_panic() {
-        for payload in [&[][..], &[0], &[1; 32], &[2, 1], &[0, 0xc1]] {
-            assert!(LaneFrame::parse(Bytes::copy_from_slice(payload)).is_err(), "{payload:?}");
+        for payload in [&[][..], &[0], &[1; 32], &[2, 0xc1], &[3, 1], &[0, 0xc1]] {
+            assert!(parse(Bytes::copy_from_slice(payload)).is_err(), "{payload:?}");
         }
     }
 }

@@ -13,6 +13,7 @@ use super::{Mesh, PeerEvent};
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::link::{CloseCode, LinkFrame};
 use orbweb_protocol::peer::{Lane, PeerFrame};
+use orbweb_protocol::repeated_payload::LastPayload;
 
 /// The log target of this file; see [`crate::LOG`].
 const LOG: &str = "orbweb::peers::lanes";
@@ -162,14 +163,14 @@ async fn read_lane(
     stream: RecvStream,
 ) -> Result<(), LinkCloseReason> {
     let mut reader = FrameReader::new(stream, LANE_FRAME_BYTES_MAX);
-    let mut payloads = Vec::new();
+    let (mut payloads, mut last_payload) = (Vec::new(), LastPayload::default());
     loop {
         reader.read_batch(&mut payloads).await?;
         link.record_received(&payloads);
         let mut direct = Vec::with_capacity(payloads.len());
         let mut relayed: Vec<(Incarnation, Vec<PeerFrame>)> = Vec::new();
         for payload in payloads.drain(..) {
-            match LaneFrame::parse(payload)? {
+            match LaneFrame::parse(payload, &mut last_payload)? {
                 LaneFrame::Direct(frame) => direct.push(frame),
                 LaneFrame::Relay { to, origin, frame } if to == mesh.incarnation() => {
                     let frame = decode(&frame)?;

@@ -172,7 +172,7 @@ impl Link {
         lane: Lane,
         frame: &PeerFrame,
     ) -> Result<Result<Queued, BacklogFull>, FrameError> {
-        Ok(self.count_drop(self.lane(lane).backlog.try_encode(frame)?))
+        Ok(self.count_drop(self.lane(lane).backlog.try_encode(frame, self.version)?))
     }
 
     pub(super) fn lane(&self, lane: Lane) -> &StreamWriter {

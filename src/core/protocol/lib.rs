@@ -28,6 +28,7 @@ pub mod peer;
 pub mod reachability;
 pub mod reliable_channel;
 pub mod removal;
+pub mod repeated_payload;
 pub mod status;
 pub mod user;
 pub mod value;

@@ -82,6 +82,7 @@ pub struct OperationId {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize, Default)]
 pub struct Message {
     /// The payload. JSON from JSON clients is passed through unchanged.
+    #[serde(with = "crate::repeated_payload")]
     pub data: Bytes,
     /// The publishing client, absent for the server API.
     pub info: Option<ClientInfo>,

@@ -38,7 +38,7 @@ fn refusal(input: &[u8]) -> String {
 }
 
 fn lane(input: &[u8]) -> u8 {
-    match LaneFrame::parse(Bytes::copy_from_slice(input)) {
+    match LaneFrame::parse(Bytes::copy_from_slice(input), &mut Default::default()) {
         Ok(LaneFrame::Direct(frame)) => {
             let encoded = rmp_serde::to_vec(&frame).expect("a decoded frame can be encoded");
             let decoded = orbweb_protocol::msgpack::decode(&encoded);
