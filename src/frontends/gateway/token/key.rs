@@ -6,7 +6,9 @@ use p521::pkcs8::der::asn1::{AnyRef, ObjectIdentifier, UintRef};
 use p521::pkcs8::der::{Decode as _, Reader as _};
 use p521::pkcs8::{Document, SubjectPublicKeyInfoRef};
 use ring::hmac;
-use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey};
+use ring::signature::{
+    self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm,
+};
 use thiserror::Error;
 
 use super::parse::from_base64;
@@ -67,10 +69,10 @@ pub struct Key {
 enum KeyMaterial {
     Hmac(hmac::Key),
     Rsa(&'static RsaParameters, RsaPublicKeyComponents<Vec<u8>>),
-    P256(p256::ecdsa::VerifyingKey),
-    P384(p384::ecdsa::VerifyingKey),
+    /// P-256, P-384 or Ed25519.
+    Curve(UnparsedPublicKey<Vec<u8>>),
+    /// `ring` lacks this curve.
     P521(p521::ecdsa::VerifyingKey),
-    Ed25519(UnparsedPublicKey<Vec<u8>>),
 }
 
 impl std::fmt::Debug for Key {
@@ -126,25 +128,11 @@ impl Key {
         match &self.material {
             KeyMaterial::Hmac(key) => hmac::verify(key, message, signature).is_ok(),
             KeyMaterial::Rsa(padding, key) => key.verify(padding, message, signature).is_ok(),
-            KeyMaterial::P256(key) => {
-                verify_ecdsa::<p256::ecdsa::Signature>(key, message, signature)
-            }
-            KeyMaterial::P384(key) => {
-                verify_ecdsa::<p384::ecdsa::Signature>(key, message, signature)
-            }
-            KeyMaterial::P521(key) => {
-                verify_ecdsa::<p521::ecdsa::Signature>(key, message, signature)
-            }
-            KeyMaterial::Ed25519(key) => key.verify(message, signature).is_ok(),
+            KeyMaterial::Curve(key) => key.verify(message, signature).is_ok(),
+            KeyMaterial::P521(key) => p521::ecdsa::Signature::try_from(signature)
+                .is_ok_and(|signature| key.verify(message, &signature).is_ok()),
         }
     }
-}
-
-fn verify_ecdsa<S>(key: &impl Verifier<S>, message: &[u8], signature: &[u8]) -> bool
-where
-    S: for<'a> TryFrom<&'a [u8]>,
-{
-    S::try_from(signature).is_ok_and(|signature| key.verify(message, &signature).is_ok())
 }
 
 /// The raw components of a public key.
@@ -194,20 +182,29 @@ fn build_material(
             rsa_parameters(algorithm).map(|parameters| KeyMaterial::Rsa(parameters, key))
         }
         (KeyComponents::Point(point), Algorithm::Es256) => {
-            p256::ecdsa::VerifyingKey::from_sec1_bytes(point).ok().map(KeyMaterial::P256)
+            let key = p256::ecdsa::VerifyingKey::from_sec1_bytes(point).ok();
+            let point = key.map(|key| key.to_encoded_point(false));
+            point.map(|point| curve_key(&signature::ECDSA_P256_SHA256_FIXED, point.as_bytes()))
         }
         (KeyComponents::Point(point), Algorithm::Es384) => {
-            p384::ecdsa::VerifyingKey::from_sec1_bytes(point).ok().map(KeyMaterial::P384)
+            let key = p384::ecdsa::VerifyingKey::from_sec1_bytes(point).ok();
+            let point = key.map(|key| key.to_encoded_point(false));
+            point.map(|point| curve_key(&signature::ECDSA_P384_SHA384_FIXED, point.as_bytes()))
         }
         (KeyComponents::Point(point), Algorithm::Es512) => {
             p521::ecdsa::VerifyingKey::from_sec1_bytes(point).ok().map(KeyMaterial::P521)
         }
         (KeyComponents::Ed25519(point), Algorithm::EdDsa) if is_ed25519_point(point) => {
-            Some(KeyMaterial::Ed25519(UnparsedPublicKey::new(&signature::ED25519, point.to_vec())))
+            Some(curve_key(&signature::ED25519, point))
         }
         _ => None,
     };
     material.ok_or(KeyError::WrongAlgorithm(algorithm.name()))
+}
+
+/// `ring` verifies several times faster than the crates that parse the keys. It reads only uncompressed points.
+fn curve_key(algorithm: &'static dyn VerificationAlgorithm, point: &[u8]) -> KeyMaterial {
+    KeyMaterial::Curve(UnparsedPublicKey::new(algorithm, point.to_vec()))
 }
 
 /// Whether the bytes encode a point of the curve (RFC 8032, section 5.1.3). `ring` checks this only with a signature.
