@@ -83,6 +83,11 @@ impl MemberList {
         self.confirm(now);
     }
 
+    /// Whether an owner's response equals this list.
+    pub fn equals(&self, present: &[ClientInfo]) -> bool {
+        self.clients.len() == present.len() && self.clients().eq(present)
+    }
+
     /// Records that an owner has the same list.
     pub fn confirm(&mut self, now: Millis) {
         self.is_synced = true;

@@ -88,6 +88,16 @@ pub fn write_original(out: &mut Vec<u8>, internal: &[u8]) {
     }
 }
 
+/// Appends JSON on one line, because line feeds separate messages. In JSON, a line break can always be replaced by a
+/// space.
+pub fn write_on_one_line(out: &mut Vec<u8>, json: &[u8]) {
+    let start = out.len();
+    out.extend_from_slice(json);
+    for index in memchr::memchr2_iter(b'\n', b'\r', json) {
+        out[start + index] = b' ';
+    }
+}
+
 /// Checks the limits on valid JSON. Most payloads need only the two quick checks.
 pub fn check(json: &str) -> Result<(), PayloadError> {
     let json = json.as_bytes();

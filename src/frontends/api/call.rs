@@ -13,6 +13,7 @@ use super::requester::with_deadline;
 use super::response::chunked_json;
 use super::results::{ResultReply, to_raw};
 use super::schema::{Bool, FieldSpec, Json, List, Map, optional, required};
+use super::sequence::{Call, is_publication};
 use orbweb_config::ApiKey;
 
 /// Maximum number of commands in a batch.
@@ -77,19 +78,19 @@ impl Api {
             Ok(()) => with_deadline(self.dispatch(method, body)).await,
             Err(error) => Err(error),
         };
-
-        if result.is_ok() && matches!(method, "publish" | "broadcast" | "send") {
-            self.refused_callers.record_publisher();
-        }
         self.record_call(key, method, result)
     }
 
-    fn record_call<T>(
+    pub(super) fn record_call<T>(
         &self,
         key: &ApiKey,
         method: &str,
         result: Result<T, ApiError>,
     ) -> Result<T, ApiError> {
+        if result.is_ok() && is_publication(method) {
+            self.refused_callers.record_publisher();
+        }
+
         let method = methods::method(method).map_or("unknown", |spec| spec.name);
         let code = result.as_ref().err().map_or(0, |error| error.code().code());
         tracing::debug!(key = key.name, method, code, "api.called");
@@ -110,7 +111,7 @@ impl Api {
     }
 
     async fn batch(&self, key: &ApiKey, mut fields: Params<'_>) -> Result<Box<RawValue>, ApiError> {
-        let commands: Vec<Box<RawValue>> = fields.required("commands")?;
+        let commands: Vec<&RawValue> = fields.required("commands")?;
         let parallel = fields.optional("parallel")?.unwrap_or_default();
         let count = commands.len();
         if count > BATCH_COMMANDS_MAX {
@@ -118,37 +119,35 @@ impl Api {
                 "{count} commands; at most {BATCH_COMMANDS_MAX} are allowed"
             )));
         }
-        let mut replies = Vec::with_capacity(count);
-        if parallel {
-            let futures = commands.into_iter().map(|command| self.run_batch_command(key, command));
-            replies = run_buffered(futures).await;
-        } else {
-            for command in commands {
-                replies.push(self.run_batch_command(key, command).await);
-            }
-        }
-        Ok(to_raw(&BatchReply { replies }))
-    }
 
-    async fn run_batch_command(
-        &self,
-        key: &ApiKey,
-        command: Box<RawValue>,
-    ) -> BTreeMap<String, Box<RawValue>> {
-        let result = match only_field(&command) {
-            Ok((method, body)) => {
-                let result = self.call(key, &method, body.get().as_bytes()).await;
-                result.map(|result| (method, result))
-            }
-            Err(error) => Err(error),
+        let commands: Vec<_> = commands.into_iter().map(only_field).collect();
+        let mut calls = Vec::with_capacity(count);
+        for (method, body) in commands.iter().flatten() {
+            calls.push(Call { method, body: body.get().as_bytes() });
+        }
+
+        let results = if parallel && !calls.iter().all(|call| is_publication(call.method)) {
+            let futures: Vec<_> =
+                calls.iter().map(|call| self.call(key, call.method, call.body)).collect();
+            run_buffered(futures.into_iter()).await
+        } else {
+            self.call_in_order(key, &calls).await
         };
-        let error = |error: ApiError| ("error".to_owned(), to_raw(&error.body()));
-        BTreeMap::from([result.unwrap_or_else(error)])
+
+        let mut results = results.into_iter();
+        let replies = commands.into_iter().map(|command| {
+            let result = command.and_then(|(method, _)| {
+                Ok((method, results.next().expect("each call has a result")?))
+            });
+            let error = |error: ApiError| ("error".to_owned(), to_raw(&error.body()));
+            BTreeMap::from([result.unwrap_or_else(error)])
+        });
+        Ok(to_raw(&BatchReply { replies: replies.collect() }))
     }
 }
 
 /// Fails if the method doesn't exist or the key lacks the required right.
-fn authorize(key: &ApiKey, method: &str) -> Result<(), ApiError> {
+pub(super) fn authorize(key: &ApiKey, method: &str) -> Result<(), ApiError> {
     let spec = methods::method(method).ok_or_else(|| method_not_found(method))?;
     super::auth::authorize(key, spec.name, spec.right)
 }

@@ -8,12 +8,12 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::call::BATCH_COMMANDS_MAX;
-use super::concurrency::run_buffered;
 use super::error::{ApiError, ErrorBody};
 use super::methods::values::with_read_budget;
 use super::params::Params;
 use super::response::json;
 use super::results::to_raw;
+use super::sequence::Call;
 use super::{Api, trace};
 use orbweb_config::ApiKey;
 
@@ -39,8 +39,7 @@ enum CommandOutcome {
     Error(ErrorBody),
 }
 
-/// Runs the commands in order, because a later one may depend on an earlier one. If any command fails to parse, none is
-/// run.
+/// Runs the commands in order. If any command fails to parse, none is run.
 pub(super) async fn post(
     State(api): State<Arc<Api>>,
     request: Request,
@@ -55,26 +54,16 @@ pub(super) async fn post(
 
 impl Api {
     async fn run_commands(&self, key: &ApiKey, commands: &[Command<'_>]) -> Vec<String> {
-        let mut lines = Vec::with_capacity(commands.len());
-        // Consecutive publications run concurrently, because the Go library has a timeout of one second for all of
-        // them. They start in order, and channels preserve that order.
-        for group in
-            commands.chunk_by(|previous, next| previous.is_publication() && next.is_publication())
-        {
-            let replies: Vec<_> =
-                group.iter().map(|command| self.run_command(key, command)).collect();
-            lines.extend(run_buffered(replies.into_iter()).await);
-        }
-        lines
-    }
-
-    async fn run_command(&self, key: &ApiKey, command: &Command<'_>) -> String {
-        let params = command.params.map_or("", RawValue::get);
-        let outcome = match self.call(key, &command.method, params.as_bytes()).await {
-            Ok(result) => CommandOutcome::Result(result),
-            Err(error) => CommandOutcome::Error(error.body()),
-        };
-        to_raw(&CommandReply { id: command.id, outcome }).get().to_owned()
+        let calls: Vec<_> = commands.iter().map(Command::to_call).collect();
+        let results = self.call_in_order(key, &calls).await;
+        let lines = commands.iter().zip(results).map(|(command, result)| {
+            let outcome = match result {
+                Ok(result) => CommandOutcome::Result(result),
+                Err(error) => CommandOutcome::Error(error.body()),
+            };
+            to_raw(&CommandReply { id: command.id, outcome }).get().to_owned()
+        });
+        lines.collect()
     }
 }
 
@@ -106,7 +95,7 @@ impl<'a> Command<'a> {
         })
     }
 
-    fn is_publication(&self) -> bool {
-        matches!(self.method.as_str(), "publish" | "broadcast")
+    fn to_call(&self) -> Call<'_> {
+        Call { method: &self.method, body: self.params.map_or("", RawValue::get).as_bytes() }
     }
 }

@@ -37,11 +37,33 @@ pub(super) const CONTENT: &[FieldSpec] = &[
 ];
 pub(super) const KEY: FieldKind = BoundedText(KEY_BYTES_MAX);
 
-/// A message and its deduplication keys.
-#[derive(Clone)]
-pub(super) struct MessageWithKeys {
+/// A message that is within all limits, and how it is stored and deduplicated.
+#[derive(Debug, Clone)]
+pub struct MessageWithKeys {
     pub(super) message: Arc<Message>,
     pub(super) keys: PublicationKeys,
+    pub(super) skip_history: bool,
+}
+
+impl MessageWithKeys {
+    /// Checks the tags, and creates a message without keys.
+    pub(super) fn new(
+        data: Bytes,
+        tags: BTreeMap<String, String>,
+        wall_clock: WallClock,
+    ) -> Result<Self, ApiError> {
+        let tag_bytes: usize = tags.iter().map(|(key, value)| key.len() + value.len()).sum();
+        if tags.len() > TAGS_MAX || tag_bytes > TAG_BYTES_MAX {
+            return Err(ApiError::LimitExceeded(format!(
+                "at most {TAGS_MAX} tags with a total of {TAG_BYTES_MAX} bytes are allowed"
+            )));
+        }
+
+        // Clients only display this time.
+        let time_ms = u64::try_from(wall_clock().as_millis()).unwrap_or(u64::MAX);
+        let message = Arc::new(Message { data, info: None, tags, time_ms });
+        Ok(Self { message, keys: PublicationKeys::default(), skip_history: false })
+    }
 }
 
 /// The keys by which the channel's owner detects a duplicate or outdated message.
@@ -59,7 +81,7 @@ pub(super) struct PublishFields<'a> {
     data: Option<&'a RawValue>,
     b64data: Option<String>,
     tags: BTreeMap<String, String>,
-    pub(super) skip_history: bool,
+    skip_history: bool,
     idempotency_key: Option<String>,
     /// The version of the state that the publication carries, or 0 for none.
     version: u64,
@@ -102,16 +124,8 @@ impl<'a> PublishFields<'a> {
             }
             (None, None) => return Err(ApiError::BadRequest("`data` is missing".to_owned())),
         };
-        let tag_bytes: usize = self.tags.iter().map(|(key, value)| key.len() + value.len()).sum();
-        if self.tags.len() > TAGS_MAX || tag_bytes > TAG_BYTES_MAX {
-            return Err(ApiError::LimitExceeded(format!(
-                "at most {TAGS_MAX} tags with a total of {TAG_BYTES_MAX} bytes are allowed"
-            )));
-        }
-        // Clients only display this time.
-        let time_ms = u64::try_from(wall_clock().as_millis()).unwrap_or(u64::MAX);
-        let message = Message { data, info: None, tags: self.tags, time_ms };
-        Ok(MessageWithKeys { message: Arc::new(message), keys })
+        let content = MessageWithKeys::new(data, self.tags, wall_clock)?;
+        Ok(MessageWithKeys { keys, skip_history: self.skip_history, ..content })
     }
 }
 
@@ -145,7 +159,7 @@ pub(super) fn from_base64(field: &str, text: &str, max_bytes: usize) -> Result<B
     Payload::Bytes(&bytes).to_internal().map_err(|error| invalid_payload(field, error))
 }
 
-fn check_length(bytes: usize, max_bytes: usize) -> Result<(), ApiError> {
+pub(super) fn check_length(bytes: usize, max_bytes: usize) -> Result<(), ApiError> {
     if bytes <= max_bytes {
         return Ok(());
     }
@@ -159,11 +173,14 @@ fn check_length(bytes: usize, max_bytes: usize) -> Result<(), ApiError> {
 pub(super) fn client_payload(field: &str, json: &RawValue) -> Result<Bytes, ApiError> {
     let text = json.get();
     payload::check(text).map_err(|error| invalid_payload(field, error))?;
-    Ok(if text.contains(['\n', '\r']) {
-        Bytes::from(text.replace(['\n', '\r'], " "))
-    } else {
-        Bytes::copy_from_slice(text.as_bytes())
-    })
+    Ok(on_one_line(text))
+}
+
+/// Copies JSON, with spaces in place of its line breaks.
+pub(super) fn on_one_line(json: &str) -> Bytes {
+    let mut line = Vec::with_capacity(json.len());
+    payload::write_on_one_line(&mut line, json.as_bytes());
+    line.into()
 }
 
 fn invalid_payload(field: &str, error: PayloadError) -> ApiError {

@@ -2,10 +2,8 @@
 //! state of users, because write access to the table must not grant operator rights.
 use std::sync::Arc;
 
-use super::concurrency::run_buffered;
-use super::content::{MessageWithKeys, PublicationKeys, PublishFields};
+use super::content::PublishFields;
 use super::error::ApiError;
-use super::methods::users::parse_send_params;
 use super::params::Params;
 use super::{Api, call, methods};
 
@@ -47,48 +45,20 @@ impl Api {
         result
     }
 
+    /// Publishes to all channels of a row. If some fail, returns one of the errors, preferably a temporary one.
     async fn publish_row(&self, method: &str, params: &[u8], key: &str) -> Result<(), ApiError> {
         let mut fields = Params::parse(params)?;
-        let channels = match method {
-            "publish" => vec![fields.required("channel")?],
-            "broadcast" => fields.required("channels")?,
-            _ => return self.publish_row_to_users(fields, key).await,
-        };
-        self.publish_row_to_channels(channels, PublishFields::parse(fields)?, key).await
-    }
-
-    /// Publishes to the inboxes of all users that the row lists.
-    async fn publish_row_to_users(&self, fields: Params<'_>, key: &str) -> Result<(), ApiError> {
-        let (users, content) = parse_send_params(fields)?;
-        let inbox = |user: &String| self.owners.inbox(user).map(|(inbox, _)| inbox.to_string());
-        let (inboxes, invalid): (Vec<_>, Vec<_>) = users.iter().map(inbox).partition(Result::is_ok);
-        let inboxes = inboxes.into_iter().filter_map(Result::ok).collect();
-        let sent = self.publish_row_to_channels(inboxes, content, key).await;
-        let errors = sent.err().into_iter().chain(invalid.into_iter().filter_map(Result::err));
-        errors.max_by_key(ApiError::is_temporary).map_or(Ok(()), Err)
-    }
-
-    /// Publishes to all channels. If some fail, returns one of the errors, preferably a temporary one.
-    async fn publish_row_to_channels(
-        &self,
-        channels: Vec<String>,
-        content: PublishFields<'_>,
-        key: &str,
-    ) -> Result<(), ApiError> {
-        let skip_history = content.skip_history;
-        let MessageWithKeys { message, keys } =
-            content.into_message(self.message_bytes_max, self.wall_clock)?;
-        let futures = channels.into_iter().map(|name| {
-            let (message, row_keys) = (message.clone(), keys.clone());
-            async move {
-                let idempotency = Some(row_keys.idempotency.unwrap_or_else(|| Arc::from(key)));
-                let keys = PublicationKeys { idempotency, ..row_keys };
-                self.publish_to(&name, skip_history, MessageWithKeys { message, keys })
-                    .await
-                    .map(drop)
+        let mut broadcast = match method {
+            "publish" => self.parse_publish(fields)?,
+            "broadcast" => {
+                let channels: Vec<String> = fields.required("channels")?;
+                self.address(&channels, PublishFields::parse(fields)?)?
             }
-        });
-        let errors = run_buffered(futures).await.into_iter().filter_map(Result::err);
+            _ => self.parse_send(fields)?.1,
+        };
+        broadcast.content.keys.idempotency.get_or_insert_with(|| Arc::from(key));
+
+        let errors = self.publish_one(broadcast).await.into_iter().filter_map(Result::err);
         errors.max_by_key(ApiError::is_temporary).map_or(Ok(()), Err)
     }
 }

@@ -31,6 +31,10 @@ pub(super) struct OwnerClient {
     pub(super) wall_clock: WallClock,
 }
 
+pub(super) fn parse_channel(name: &str) -> Result<Channel, ApiError> {
+    Channel::parse(name).map_err(|error| ApiError::BadRequest(error.to_string()))
+}
+
 impl OwnerClient {
     pub(super) fn new(config: &Config, requester: Arc<Requester>, wall_clock: WallClock) -> Self {
         Self {
@@ -43,11 +47,13 @@ impl OwnerClient {
     }
 
     pub(super) fn channel(&self, name: &str) -> Result<(Channel, &Namespace), ApiError> {
-        let channel =
-            Channel::parse(name).map_err(|error| ApiError::BadRequest(error.to_string()))?;
-        let options = self.channels.of(&channel);
-        let options = options.ok_or_else(|| ApiError::UnknownChannel(name.to_owned()))?;
+        let channel = parse_channel(name)?;
+        let options = self.namespace(&channel)?;
         Ok((channel, options))
+    }
+
+    pub(super) fn namespace(&self, channel: &Channel) -> Result<&Namespace, ApiError> {
+        self.channels.of(channel).ok_or_else(|| ApiError::UnknownChannel(channel.to_string()))
     }
 
     pub(super) fn channel_with_history(
@@ -63,8 +69,7 @@ impl OwnerClient {
         let inbox = Channel::inbox(user).ok().filter(|inbox| inbox.inbox_user().is_some());
         let inbox = inbox
             .ok_or_else(|| ApiError::BadRequest("`user` must be 1 to 254 bytes".to_owned()))?;
-        let options = self.channels.of(&inbox);
-        let options = options.ok_or_else(|| ApiError::UnknownChannel(inbox.to_string()))?;
+        let options = self.namespace(&inbox)?;
         Ok((inbox, options))
     }
 

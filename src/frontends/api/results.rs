@@ -1,6 +1,5 @@
 //! The JSON results of the server API, in the format that Centrifugo's Python library `cent` expects.
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -10,7 +9,6 @@ use serde_json::value::{RawValue, to_raw_value};
 use super::schema::*;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Position;
-use orbweb_protocol::message;
 use orbweb_protocol::peer::Attribute;
 
 /// A successful reply.
@@ -75,44 +73,6 @@ impl HistoryResult {
     }
 }
 
-/// Encodes the publications of a history as JSON.
-pub(super) fn publications(all: &[message::Publication]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(message::Publication::reply_capacity(all));
-    // Converts the items lazily, because collecting them would double the memory usage.
-    let items = all.iter().cloned().map(PublicationJson::from);
-    let written = serde_json::Serializer::new(&mut out).collect_seq(items);
-    debug_assert!(written.is_ok(), "writing to a Vec can't fail");
-    out
-}
-
-/// Encodes one publication as a line of JSON.
-pub(super) fn publication_line(publication: message::Publication) -> Vec<u8> {
-    let mut line = serde_json::to_vec(&PublicationJson::from(publication)).unwrap_or_default();
-    line.push(b'\n');
-    line
-}
-
-/// Encodes presence as a JSON object that is keyed by client id.
-pub(super) fn presence(clients: &[message::ClientInfo]) -> Vec<u8> {
-    let by_id = clients.iter().cloned().map(|info| (info.client.to_string(), info.into()));
-    let by_id: BTreeMap<String, ClientJson> = by_id.collect();
-    let mut out = Vec::with_capacity(message::ClientInfo::reply_capacity(clients));
-    let written = serde_json::to_writer(&mut out, &by_id);
-    debug_assert!(written.is_ok(), "writing to a Vec can't fail");
-    out
-}
-
-/// One publication of a history.
-#[derive(Serialize)]
-struct PublicationJson {
-    data: Box<RawValue>,
-    offset: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    info: Option<ClientJson>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    tags: BTreeMap<String, String>,
-}
-
 pub(super) const PUBLICATION: &[FieldSpec] = &[
     required("data", Json, "The payload."),
     required("offset", Unsigned, "The offset in the stream."),
@@ -120,46 +80,12 @@ pub(super) const PUBLICATION: &[FieldSpec] = &[
     optional("tags", Map(&Text), "The tags of the publication."),
 ];
 
-impl From<message::Publication> for PublicationJson {
-    fn from(publication: message::Publication) -> Self {
-        let message = &publication.message;
-        Self {
-            data: json(&message.data).unwrap_or_else(|| RawValue::NULL.to_owned()),
-            offset: publication.offset,
-            info: message.info.clone().map(ClientJson::from),
-            tags: message.tags.clone(),
-        }
-    }
-}
-
-/// A publisher or a subscriber.
-#[derive(Serialize)]
-struct ClientJson {
-    client: String,
-    user: Arc<str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    conn_info: Option<Box<RawValue>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    chan_info: Option<Box<RawValue>>,
-}
-
 pub(super) const CLIENT: &[FieldSpec] = &[
     required("client", Text, "The id of the client."),
     required("user", Text, "The id of its user."),
     optional("conn_info", Json, "The connection info that other clients see."),
     optional("chan_info", Json, "The channel info that other clients see."),
 ];
-
-impl From<message::ClientInfo> for ClientJson {
-    fn from(info: message::ClientInfo) -> Self {
-        Self {
-            client: info.client.to_string(),
-            user: info.user,
-            conn_info: json(&info.conn_info),
-            chan_info: json(&info.chan_info),
-        }
-    }
-}
 
 /// Result of `presence`.
 #[derive(Serialize)]

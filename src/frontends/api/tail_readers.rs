@@ -5,8 +5,8 @@ use std::sync::Mutex;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
+use super::encode;
 use super::error::ApiError;
-use super::results;
 use orbweb_delivery::event::{Delivery, DeliveryBody};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::{ClientId, Epoch, StreamEpoch};
@@ -36,7 +36,7 @@ impl Tails {
                 let no_epoch = StreamEpoch { epoch: Epoch::NONE, index: 0 };
                 let (epoch, offset) = position.map_or((no_epoch, 0), |it| (it.epoch, it.offset));
                 let publication = Publication { epoch, offset, message: message.clone() };
-                let line = Bytes::from(results::publication_line(publication));
+                let line = Bytes::from(encode::publication_line(&publication));
                 readers.retain(|reader| reader.lines.try_send(line.clone()).is_ok());
             }
             DeliveryBody::StreamLost => drop(tails.remove(&delivery.channel)),

@@ -29,7 +29,7 @@ impl Api {
     /// the trace context may come from the message's tags.
     pub(super) fn start_span(
         &self,
-        channel: &str,
+        channel: &Channel,
         message: &mut Arc<Message>,
     ) -> Option<Box<OpenSpan>> {
         if !self.tracer.is_enabled() {
@@ -37,8 +37,7 @@ impl Api {
         }
         let parent = PARENT_TRACE.try_with(|parent| *parent).ok().flatten();
         let tag = || message.tags.get(TRACEPARENT).and_then(|tag| TraceContext::parse(tag));
-        let span =
-            self.tracer.start_publish_span(parent.or_else(tag), &Channel::parse(channel).ok()?)?;
+        let span = self.tracer.start_publish_span(parent.or_else(tag), channel)?;
         span.inject(message);
         Some(span)
     }

@@ -119,7 +119,7 @@ impl Writer for Object<'_> {
 
     fn payload(&mut self, Field { name, .. }: Field, value: &[u8]) {
         if !value.is_empty() {
-            write_on_one_line(self.field(name), value);
+            orbweb_protocol::payload::write_on_one_line(self.field(name), value);
         }
     }
 
@@ -179,16 +179,4 @@ impl Writer for Object<'_> {
 fn write_string(out: &mut Vec<u8>, value: &str) {
     let written = serde_json::to_writer(out, value);
     debug_assert!(written.is_ok(), "writing to a Vec failed");
-}
-
-/// Writes JSON on one line, because line feeds separate the messages of a frame. In JSON, a line feed can always be
-/// replaced by a space.
-fn write_on_one_line(out: &mut Vec<u8>, value: &[u8]) {
-    let start = out.len();
-    out.extend_from_slice(value);
-    for byte in &mut out[start..] {
-        if matches!(byte, b'\n' | b'\r') {
-            *byte = b' ';
-        }
-    }
 }

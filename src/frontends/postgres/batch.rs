@@ -1,8 +1,7 @@
-//! Executes the commands of a batch of rows. Commands for the same channel run sequentially, in id order; commands for
-//! different channels run concurrently. A command without a channel is a barrier: it waits for all earlier commands,
-//! and all later ones wait for it.
-use std::borrow::Cow;
-use std::collections::BTreeMap;
+//! Executes the commands of a batch of rows. Commands that share a channel or an inbox run sequentially, in id order;
+//! others run concurrently. A command that names neither is a barrier: it waits for all earlier commands, and all later
+//! ones wait for it.
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use async_trait::async_trait;
@@ -11,8 +10,9 @@ use serde::Deserialize;
 
 use super::lease::ReaderLease;
 use super::ownership::ClusterIdentity;
+use orbweb_protocol::channel::Channel;
 
-/// Maximum number of channels whose commands run concurrently.
+/// Maximum number of commands that run concurrently.
 const CONCURRENCY_MAX: usize = 32;
 
 /// The interface of the node that the outbox reader uses.
@@ -70,73 +70,106 @@ pub struct BatchOutcome {
 }
 
 impl OutboxRow {
-    /// The channel that the command names.
-    fn channel(&self) -> Option<Cow<'_, str>> {
+    /// The channels and inboxes that the command affects. A barrier has none.
+    fn channels(&self) -> Option<Vec<Channel>> {
         #[derive(Deserialize)]
-        struct PayloadChannel<'a> {
-            #[serde(borrow)]
-            channel: Option<Cow<'a, str>>,
+        struct Addressees {
+            channel: Option<String>,
+            channels: Option<Vec<String>>,
+            user: Option<String>,
+            users: Option<Vec<String>>,
         }
-        serde_json::from_str::<PayloadChannel<'_>>(self.payload.as_deref().ok()?).ok()?.channel
+        let named: Addressees = serde_json::from_str(self.payload.as_deref().ok()?).ok()?;
+        let (channels, users) = match self.method.as_str() {
+            "broadcast" => (named.channels?, Vec::new()),
+            "send" => (Vec::new(), named.users?),
+            _ => (vec![named.channel?], Vec::from_iter(named.user)),
+        };
+
+        let channels = channels.iter().map(|name| Channel::parse(name).ok());
+        channels.chain(users.iter().map(|user| Channel::inbox(user).ok())).collect()
     }
 }
 
-/// Executes rows, which must be sorted by id. After a row that must be retried, no later row of the same channel runs.
-/// No row starts after the lease has expired, because another node may then execute it.
+/// Rows that may run concurrently, each with its channels.
+type Round<'a> = Vec<(&'a OutboxRow, Option<Vec<Channel>>)>;
+
+/// Puts each row into the first round after those of the rows that it waits for.
+fn plan_rounds(rows: &[OutboxRow]) -> Vec<Round<'_>> {
+    let mut rounds: Vec<Round<'_>> = Vec::new();
+    let (mut after_barrier, mut after_channel) = (0, BTreeMap::new());
+    for row in rows {
+        let channels = row.channels();
+        let round = channels.as_ref().map_or(rounds.len(), |channels| {
+            let earlier = channels.iter().filter_map(|it| after_channel.get(it).copied());
+            earlier.fold(after_barrier, usize::max)
+        });
+        match &channels {
+            Some(channels) => {
+                after_channel.extend(channels.iter().map(|it| (it.clone(), round + 1)))
+            }
+            None => after_barrier = round + 1,
+        }
+
+        rounds.resize_with(rounds.len().max(round + 1), Vec::new);
+        rounds[round].push((row, channels));
+    }
+    rounds
+}
+
+/// Executes rows, which must be sorted by id. After a row that must be retried, none runs that waits for it. No row
+/// starts after the lease has expired, because another node may then execute it.
 pub async fn run_batch(
     rows: &[OutboxRow],
     node: &dyn OutboxNode,
     lease: &ReaderLease,
 ) -> BatchOutcome {
-    let mut outcome = BatchOutcome::default();
-    let is_barrier = |row: &OutboxRow| row.channel().is_none();
-    for rows in rows.chunk_by(|previous, next| !is_barrier(previous) && !is_barrier(next)) {
-        let mut channels: BTreeMap<_, Vec<&OutboxRow>> = BTreeMap::new();
-        for row in rows {
-            channels.entry(row.channel()).or_default().push(row);
+    let (mut outcome, mut blocked) = (BatchOutcome::default(), BTreeSet::new());
+    for round in plan_rounds(rows) {
+        let has_barrier = round.iter().any(|(_, channels)| channels.is_none());
+        if has_barrier && outcome.retry_reason.is_some() {
+            break;
         }
-        let mut runs = Vec::with_capacity(channels.len());
-        for rows in channels.into_values() {
-            runs.push(run_in_order(rows, node, lease));
+
+        let mut runs = Vec::with_capacity(round.len());
+        for (row, channels) in round {
+            let channels = channels.unwrap_or_default();
+            match channels.iter().any(|channel| blocked.contains(channel)) {
+                true => blocked.extend(channels),
+                false => runs.push(async move { (row, channels, run_row(row, node, lease).await) }),
+            }
         }
-        let channel_outcomes: Vec<BatchOutcome> =
-            iter(runs).buffer_unordered(CONCURRENCY_MAX).collect().await;
-        for channel_outcome in channel_outcomes {
-            outcome.done.extend(channel_outcome.done);
-            outcome.refused.extend(channel_outcome.refused);
-            outcome.retry_reason = outcome.retry_reason.or(channel_outcome.retry_reason);
+
+        let results: Vec<_> = iter(runs).buffer_unordered(CONCURRENCY_MAX).collect().await;
+        for (row, channels, result) in results {
+            match result {
+                Ok(()) => outcome.done.push(row.id.clone()),
+                Err(CommandFailure::Refused(reason)) => {
+                    outcome.refused.push((row.id.clone(), reason))
+                }
+                Err(CommandFailure::Retryable(reason)) => {
+                    outcome.retry_reason = Some(reason);
+                    blocked.extend(channels);
+                }
+            }
         }
-        if outcome.retry_reason.is_some() {
+        if has_barrier && outcome.retry_reason.is_some() {
             break;
         }
     }
     outcome
 }
 
-async fn run_in_order(
-    rows: Vec<&OutboxRow>,
+async fn run_row(
+    row: &OutboxRow,
     node: &dyn OutboxNode,
     lease: &ReaderLease,
-) -> BatchOutcome {
-    let mut outcome = BatchOutcome::default();
-    for row in rows {
-        if !lease.is_valid() {
-            outcome.retry_reason =
-                Some("the node lost the table's lock while it was executing rows".to_owned());
-            break;
-        }
-        let result = match &row.payload {
-            Ok(payload) => node.call(&row.id, &row.method, payload).await,
-            Err(reason) => Err(CommandFailure::Refused((*reason).to_owned())),
-        };
-        match result {
-            Ok(()) => outcome.done.push(row.id.clone()),
-            Err(CommandFailure::Refused(reason)) => outcome.refused.push((row.id.clone(), reason)),
-            Err(CommandFailure::Retryable(reason)) => {
-                outcome.retry_reason = Some(reason);
-                break;
-            }
-        }
+) -> Result<(), CommandFailure> {
+    if !lease.is_valid() {
+        let reason = "the node lost the table's lock while it was executing rows";
+        return Err(CommandFailure::Retryable(reason.to_owned()));
     }
-    outcome
+
+    let payload = row.payload.as_ref().map_err(|it| CommandFailure::Refused((*it).to_owned()))?;
+    node.call(&row.id, &row.method, payload).await
 }

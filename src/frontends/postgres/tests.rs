@@ -38,7 +38,12 @@ impl OutboxNode for FakeNode {
 fn rows(payloads: &[&str]) -> Vec<OutboxRow> {
     let row = |(id, payload): (i64, &&str)| OutboxRow {
         id: RowId { number: id, xmin: "700".to_owned() },
-        method: "publish".to_owned(),
+        method: match payload {
+            it if it.contains("channels") => "broadcast",
+            it if it.contains("users") => "send",
+            _ => "publish",
+        }
+        .to_owned(),
         payload: Ok((*payload).to_owned()),
     };
     (1..).zip(payloads).map(row).collect()
@@ -84,13 +89,29 @@ async fn a_refused_row_blocks_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_command_without_a_channel_is_a_barrier() {
-    let broadcast = r#"{"channels":["a","b"]}"#;
-    let rows = rows(&[r#"{"channel":"b"}"#, r#"{"channel":"a"}"#, broadcast, r#"{"channel":"a"}"#]);
+    let barrier = r#"{"user":"ann"}"#;
+    let rows = rows(&[r#"{"channel":"b"}"#, r#"{"channel":"a"}"#, barrier, r#"{"channel":"a"}"#]);
     let (_, executed) = run_all(&rows).await;
     assert_eq!(executed[2..], [3, 4]);
-    let blocked = [r#"{"channel":"b","data":"late"}"#, broadcast, r#"{"channel":"a"}"#];
+    let blocked = [r#"{"channel":"b","data":"late"}"#, barrier, r#"{"channel":"a"}"#];
     let (_, executed) = run_all(&super::tests::rows(&blocked)).await;
     assert_eq!(executed, Vec::<i64>::new());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_row_waits_only_for_those_that_share_a_channel_or_an_inbox() {
+    let rows = rows(&[
+        r#"{"users":["ann"],"data":"late"}"#,
+        r#"{"users":["bo"]}"#,
+        r##"{"channels":["#ann","a"]}"##,
+        r#"{"channel":"a"}"#,
+        r#"{"channels":["b","c"]}"#,
+        r##"{"channel":"#bo"}"##,
+        r#"{"channel":"c"}"#,
+    ]);
+    let (outcome, executed) = run_all(&rows).await;
+    assert_eq!(numbers(&outcome.done), [2, 5, 6, 7]);
+    assert!(matches!(executed[..], [2 | 5, 2 | 5, 6 | 7, 6 | 7]), "{executed:?}");
 }
 
 #[tokio::test(start_paused = true)]

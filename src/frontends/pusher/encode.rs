@@ -1,6 +1,5 @@
 //! Encodes messages to Pusher clients. `data` is a JSON-encoded string, except in replies that concern only one client.
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -127,37 +126,39 @@ pub(super) fn subscription_succeeded(name: &str, last: Option<&[Publication]>) -
     bytes
 }
 
-/// The JSON about a user that other members see.
-fn user_info(info: &ClientInfo) -> &RawValue {
+/// The JSON about a user that other members see, if there is any. It was validated when the client subscribed.
+pub(super) fn stored_info(info: &ClientInfo) -> Option<&[u8]> {
     let json = [&info.chan_info, &info.conn_info].into_iter().find(|info| !info.is_empty());
-    let json = json.and_then(|info| serde_json::from_slice(info).ok());
+    json.map(|json| json.trim_ascii())
+}
+
+fn user_info(info: &ClientInfo) -> &RawValue {
+    let json = stored_info(info).and_then(|info| serde_json::from_slice(info).ok());
     json.unwrap_or_else(|| serde_json::from_str("{}").expect("an object"))
 }
 
-#[derive(Serialize)]
-struct PresenceData<'a> {
-    presence: MemberHash<'a>,
-}
-
-/// The members of a presence channel. `hash` is Pusher's name for the map from user ID to user info.
-#[derive(Serialize)]
-struct MemberHash<'a> {
-    count: usize,
-    ids: Vec<UserId<'a>>,
-    hash: BTreeMap<&'a str, &'a RawValue>,
-}
-
-/// The confirmation of a subscription to a presence channel. It lists the app's users who are present.
+/// The confirmation of a subscription to a presence channel. It lists the app's users who are present. `hash` is
+/// Pusher's name for the map from user ID to user info.
 pub(super) fn presence_subscription_succeeded(
     app: &App,
     channel: &str,
     users: &mut dyn Iterator<Item = &ClientInfo>,
 ) -> Vec<u8> {
-    let members = users.filter_map(|info| Some((UserId::of(app, info)?, user_info(info))));
-    let (ids, hash): (Vec<_>, BTreeMap<_, _>) =
-        members.map(|(id, info)| (id, (id.text, info))).unzip();
-    let presence = MemberHash { count: hash.len(), ids, hash };
-    let data = serde_json::to_string(&PresenceData { presence }).unwrap_or_default();
+    // Each join gets the whole room, so the infos are copied without being parsed.
+    let (mut ids, mut hash) = (Vec::new(), Vec::new());
+    for (id, info) in users.filter_map(|info| Some((UserId::of(app, info)?, info))) {
+        if !ids.is_empty() {
+            hash.push(b',');
+        }
+        serde_json::to_writer(&mut hash, id.text).expect("strings always serialize");
+        hash.push(b':');
+        hash.extend_from_slice(stored_info(info).unwrap_or(b"{}"));
+        ids.push(id);
+    }
+
+    let (count, hash) = (ids.len(), str::from_utf8(&hash).unwrap_or_default());
+    let ids = serde_json::to_string(&ids).expect("IDs always serialize");
+    let data = format!(r#"{{"presence":{{"count":{count},"ids":{ids},"hash":{{{hash}}}}}}}"#);
     let name = app.pusher_name(channel).unwrap_or_default();
     channel_event("pusher_internal:subscription_succeeded", &name, &data).to_json()
 }

@@ -9,9 +9,10 @@ use axum::extract::{Path, Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use bytes::Bytes;
 use futures_util::future::join_all;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
@@ -19,13 +20,14 @@ use super::app::{App, Apps, ChannelKind, USER_CHANNEL_PREFIX};
 use super::auth::{AuthError, SignedRequest};
 use super::schema::{
     BatchBody, ChannelsResult, ClientCount, DisconnectResult, EventBody, HistoryResult, ListedUser,
-    PresenceEntry, PresenceResult, PresenceStatsResult,
+    PresenceStatsResult,
 };
 use super::user_id::UserId;
-use super::{health, resume};
+use super::{encode, health, resume};
 use orbweb_api::{Api, ApiError};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
+use orbweb_protocol::message::ClientInfo;
 use orbweb_protocol::pattern::escape;
 
 mod publish;
@@ -101,7 +103,7 @@ fn json_response(body: &impl Serialize) -> HttpResult {
 struct AuthenticatedRequest {
     app: Arc<App>,
     api: Arc<Api>,
-    body: Vec<u8>,
+    body: Bytes,
     parameters: BTreeMap<String, String>,
 }
 
@@ -149,12 +151,12 @@ impl ApiState {
             HttpError(status, reason.to_owned())
         })?;
         let parameters = SignedRequest::parameters(&head.uri);
-        Ok(AuthenticatedRequest { app, api: self.api, body: body.to_vec(), parameters })
+        Ok(AuthenticatedRequest { app, api: self.api, body, parameters })
     }
 }
 
 impl AuthenticatedRequest {
-    fn parse_body<T: DeserializeOwned>(&self) -> Result<T, HttpError> {
+    fn parse_body<'a, T: Deserialize<'a>>(&'a self) -> Result<T, HttpError> {
         serde_json::from_slice(&self.body)
             .map_err(|error| bad_request(format!("invalid body: {error}")))
     }
@@ -256,9 +258,9 @@ async fn events(
     request: Request,
 ) -> HttpResult {
     let caller = state.authenticate(Some(&id), request).await?;
-    let event: EventBody = caller.parse_body()?;
+    let event: EventBody<'_> = caller.parse_body()?;
     let fields = InfoFields::parse(event.info.as_deref());
-    caller.publish(caller.prepare_broadcast(&event)?).await?;
+    caller.publish(vec![caller.prepare_event(&event)?]).await?;
     if fields == InfoFields::default() {
         return json_response(&json!({}));
     }
@@ -280,11 +282,11 @@ async fn batch(
     if batch.len() > max {
         return Err(bad_request(format!("a batch may have at most {max} events (batch_max)")));
     }
-    let prepared = batch.iter().map(|event| caller.prepare_broadcast(event));
-    let prepared = prepared.collect::<Result<Vec<_>, HttpError>>()?;
+    let prepared: Result<_, _> = batch.iter().map(|event| caller.prepare_event(event)).collect();
+    caller.publish(prepared?).await?;
+
     let mut queries = Vec::new();
-    for (event, params) in batch.iter().zip(prepared) {
-        caller.publish(params).await?;
+    for event in &batch {
         let fields = InfoFields::parse(event.info.as_deref());
         queries.push(ChannelQuery { name: event.info_channel(), fields });
     }
@@ -347,17 +349,19 @@ async fn users(
     if !ChannelKind::from_name(&name).is_presence {
         return Err(bad_request("only presence channels have users"));
     }
-    let params = json!({ "channel": caller.channel(&name)? });
-    let PresenceResult { presence } = caller.call("presence", &params).await?;
+
     let with_info = caller.parameters.get("with_user_info").is_some_and(|it| it == "1");
-    let users = presence.values().filter_map(|PresenceEntry { user, conn_info, chan_info }| {
-        let marker = conn_info.as_ref().map_or("", |info| info.get());
-        let id = UserId::new(&caller.app, user, marker.as_bytes())?;
-        let user_info = chan_info.as_deref().or(conn_info.as_deref()).filter(|_| with_info);
-        Some((id.text, ListedUser { id, user_info }))
-    });
-    let users: Vec<_> = users.collect::<BTreeMap<_, _>>().into_values().collect();
-    json_response(&BTreeMap::from([("users", users)]))
+    let list = |clients: &[ClientInfo]| {
+        let users = clients.iter().filter_map(|client| {
+            let info = with_info.then(|| serde_json::from_slice(encode::stored_info(client)?).ok());
+            Some(ListedUser { id: UserId::of(&caller.app, client)?, user_info: info.flatten() })
+        });
+        let mut users: Vec<_> = users.collect();
+        users.sort_by_key(|user| user.id.text);
+        users.dedup_by_key(|user| user.id.text);
+        json_response(&BTreeMap::from([("users", users)]))
+    };
+    caller.api.read_presence(CALLER, &caller.channel(&name)?, list).await?
 }
 
 async fn terminate(

@@ -9,10 +9,11 @@ use super::user_id::UserId;
 
 /// An event for one or more channels. PHP libraries send whatever their callers pass, so the types are lenient.
 #[derive(Deserialize)]
-pub(super) struct EventBody {
+pub(super) struct EventBody<'a> {
     #[serde(deserialize_with = "name_or_number")]
     pub(super) name: String,
-    pub(super) data: Box<RawValue>,
+    #[serde(borrow)]
+    pub(super) data: &'a RawValue,
     #[serde(default, deserialize_with = "names")]
     channels: Option<Vec<String>>,
     #[serde(default, deserialize_with = "names")]
@@ -24,7 +25,7 @@ pub(super) struct EventBody {
     pub(super) info: Option<String>,
 }
 
-impl EventBody {
+impl EventBody<'_> {
     /// The names in `channels` and `channel`.
     pub(super) fn channels(&self) -> impl Iterator<Item = &str> {
         self.channel.iter().chain(&self.channels).flatten().map(String::as_str)
@@ -67,8 +68,9 @@ fn names<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::E
 
 /// A batch of events.
 #[derive(Deserialize)]
-pub(super) struct BatchBody {
-    pub(super) batch: Vec<EventBody>,
+pub(super) struct BatchBody<'a> {
+    #[serde(borrow)]
+    pub(super) batch: Vec<EventBody<'a>>,
 }
 
 /// Result of `channels`.
@@ -89,53 +91,12 @@ pub(super) struct PresenceStatsResult {
     pub(super) num_users: u64,
 }
 
-/// Result of `presence`.
-#[derive(Deserialize)]
-pub(super) struct PresenceResult {
-    pub(super) presence: BTreeMap<String, PresenceEntry>,
-}
-
-/// One entry of `presence`.
-#[derive(Deserialize)]
-pub(super) struct PresenceEntry {
-    pub(super) user: String,
-    pub(super) conn_info: Option<Box<RawValue>>,
-    pub(super) chan_info: Option<Box<RawValue>>,
-}
-
 /// A member in the response of `users`.
 #[derive(Serialize)]
 pub(super) struct ListedUser<'a> {
     pub(super) id: UserId<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) user_info: Option<&'a RawValue>,
-}
-
-/// Parameters of `broadcast`. `data` is passed through verbatim.
-#[derive(Serialize)]
-pub(super) struct BroadcastParams {
-    pub(super) channels: Vec<String>,
-    pub(super) data: Box<RawValue>,
-    pub(super) tags: BTreeMap<String, String>,
-}
-
-/// Result of `broadcast`.
-#[derive(Deserialize)]
-pub(super) struct BroadcastResult {
-    pub(super) responses: Vec<BroadcastResponse>,
-}
-
-/// The outcome for one channel.
-#[derive(Deserialize)]
-pub(super) struct BroadcastResponse {
-    pub(super) error: Option<BroadcastError>,
-}
-
-/// The error for one channel.
-#[derive(Deserialize)]
-pub(super) struct BroadcastError {
-    pub(super) code: u32,
-    pub(super) message: String,
 }
 
 /// Result of `disconnect`.
@@ -165,7 +126,7 @@ mod tests {
     fn a_batch_reports_the_attributes_of_the_channel_or_of_the_first_of_the_channels() {
         for channels in [r#""channel":"a""#, r#""channels":["a"]"#, r#""channels":["a","b"]"#] {
             let body = format!(r#"{{"name":"n","data":"",{channels}}}"#);
-            let event: EventBody = serde_json::from_str(&body).expect("an event");
+            let event: EventBody<'_> = serde_json::from_str(&body).expect("an event");
             assert_eq!(event.info_channel(), "a", "{channels}");
         }
     }

@@ -19,13 +19,10 @@ pub(super) struct UserId<'a> {
 impl<'a> UserId<'a> {
     /// The ID of a channel's member; `None` if the user doesn't belong to the app.
     pub(super) fn of(app: &App, info: &'a ClientInfo) -> Option<Self> {
-        Self::new(app, &info.user, &info.conn_info)
-    }
-
-    /// The same from the user in the cluster and the connection info.
-    pub(super) fn new(app: &App, user: &'a str, conn_info: &[u8]) -> Option<Self> {
-        let text = app.user_id(user)?;
-        let is_number = !conn_info.is_empty() && conn_info == number_marker(text).as_bytes();
+        let text = app.user_id(&info.user)?;
+        let number =
+            info.conn_info.strip_prefix(br#"{"user_id":"#).and_then(|it| it.strip_suffix(b"}"));
+        let is_number = number == Some(text.as_bytes());
         Some(Self { text, is_number })
     }
 }

@@ -71,6 +71,10 @@ impl Subscriptions {
         // Joins and leaves can overtake a response in another lane.
         let sent_at = Some(sent_at).filter(|_| response.lane() != Lane::Data);
         let merged = self.interests.update_members(*slot, channel, |list| {
+            if list.equals(present) {
+                list.confirm(context.now);
+                return None;
+            }
             list.sync(present, sent_at, context.now);
             sent_at.map(|_| Response::Presence(list.clients().cloned().collect()))
         });

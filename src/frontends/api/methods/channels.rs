@@ -4,14 +4,14 @@ use serde::Serialize;
 
 use super::{ApiMethod, run};
 use crate::Api;
-use crate::concurrency::run_buffered;
-use crate::content::{CONTENT, MessageWithKeys, PublishFields};
+use crate::content::{CONTENT, PublishFields};
+use crate::encode;
 use crate::error::{ApiError, ErrorBody};
-use crate::owners::{OwnerClient, feature_disabled, unexpected_reply};
+use crate::owners::{OwnerClient, feature_disabled, parse_channel, unexpected_reply};
 use crate::params::Params;
-use crate::requester::renew_deadline;
+use crate::publications::{Broadcast, Outcomes};
 use crate::results::{
-    self, CHANGE_RESULT, CLIENT, ChangeResult, Encoded, HistoryResult, PUBLICATION, PUBLISH_RESULT,
+    CHANGE_RESULT, CLIENT, ChangeResult, Encoded, HistoryResult, PUBLICATION, PUBLISH_RESULT,
     PresenceResult, PublishResult, StatsResult,
 };
 use crate::schema::*;
@@ -143,105 +143,71 @@ pub(super) enum BroadcastOutcome {
 
 /// Result of `broadcast`, in the order of its channels.
 #[derive(Serialize)]
-pub(super) struct BroadcastResult {
+pub(crate) struct BroadcastResult {
     responses: Vec<BroadcastOutcome>,
 }
 
+impl From<Outcomes> for BroadcastResult {
+    fn from(outcomes: Outcomes) -> Self {
+        let responses = outcomes.into_iter().map(|outcome| match outcome {
+            Ok(result) => BroadcastOutcome::Result(result),
+            Err(error) => BroadcastOutcome::Error(error.body()),
+        });
+        Self { responses: responses.collect() }
+    }
+}
+
+/// The result of `publish`, which names one channel.
+pub(crate) fn only_result(mut outcomes: Outcomes) -> Result<PublishResult, ApiError> {
+    outcomes.pop().expect("each channel has a result")
+}
+
 impl Api {
-    async fn publish(&self, mut fields: Params<'_>) -> Result<PublishResult, ApiError> {
-        let channel: String = fields.required("channel")?;
-        let content = PublishFields::parse(fields)?;
-        let skip_history = content.skip_history;
-        let mut message = content.into_message(self.message_bytes_max, self.wall_clock)?;
-        let span = self.start_span(&channel, &mut message.message);
-        let result = self.publish_to(&channel, skip_history, message).await;
-        if let Some(span) = span {
-            span.end(result.is_err());
-        }
-        result
+    async fn publish(&self, fields: Params<'_>) -> Result<PublishResult, ApiError> {
+        only_result(self.publish_one(self.parse_publish(fields)?).await)
     }
 
-    async fn broadcast(&self, mut fields: Params<'_>) -> Result<BroadcastResult, ApiError> {
+    async fn broadcast(&self, fields: Params<'_>) -> Result<BroadcastResult, ApiError> {
+        Ok(self.publish_one(self.parse_broadcast(fields)?).await.into())
+    }
+
+    pub(crate) fn parse_publish(&self, mut fields: Params<'_>) -> Result<Broadcast, ApiError> {
+        let channel: String = fields.required("channel")?;
+        self.address(&[channel], PublishFields::parse(fields)?)
+    }
+
+    pub(crate) fn parse_broadcast(&self, mut fields: Params<'_>) -> Result<Broadcast, ApiError> {
         let channels: Vec<String> = fields.required("channels")?;
         let content = PublishFields::parse(fields)?;
-        if channels.is_empty() {
-            return Err(ApiError::BadRequest("`channels` is empty".to_owned()));
-        }
-        if channels.len() > BROADCAST_CHANNELS_MAX {
-            let count = channels.len();
-            return Err(ApiError::LimitExceeded(format!(
+        match channels.len() {
+            0 => Err(ApiError::BadRequest("`channels` is empty".to_owned())),
+            1..=BROADCAST_CHANNELS_MAX => self.address(&channels, content),
+            count => Err(ApiError::LimitExceeded(format!(
                 "{count} channels; at most {BROADCAST_CHANNELS_MAX} are allowed"
-            )));
+            ))),
         }
-        let skip_history = content.skip_history;
-        let mut message = content.into_message(self.message_bytes_max, self.wall_clock)?;
-        let span = self.start_span(&channels[0], &mut message.message);
-        let futures = channels.into_iter().map(|channel| {
-            let message = message.clone();
-            async move {
-                match self.publish_to(&channel, skip_history, message).await {
-                    Ok(result) => {
-                        // Many large publications take longer than any one request may.
-                        renew_deadline();
-                        BroadcastOutcome::Result(result)
-                    }
-                    Err(error) => BroadcastOutcome::Error(error.body()),
-                }
-            }
-        });
-        let responses = run_buffered(futures).await;
-        if let Some(span) = span {
-            span.end(false);
-        }
-        Ok(BroadcastResult { responses })
     }
 
-    pub(crate) async fn publish_to(
+    /// Checks the content of a message for the channels with these names.
+    pub(crate) fn address(
         &self,
-        name: &str,
-        skip_history: bool,
-        MessageWithKeys { message, keys }: MessageWithKeys,
-    ) -> Result<PublishResult, ApiError> {
-        let (channel, options) = self.owners.channel(name)?;
-        if channel.status_user().is_some() {
-            return Err(ApiError::BadRequest(format!(
-                "`{name}` is a user's status channel: nothing can be published to it"
-            )));
-        }
-        let options = options.options();
-        let has_history = options.is_stream();
-        let is_stored = has_history && !skip_history;
-        let key = keys.version.filter(|_| is_stored).or(keys.idempotency);
-        // The reply comes from the owner, or from a follower that has delivered the message. The caller's next
-        // publication, through any node, is therefore ordered after this one.
-        let kind = match key {
-            Some(key) if has_history && !is_stored => {
-                RequestKind::Operation(OperationBody::PublishTransient { message, key })
-            }
-            None if !is_stored => RequestKind::Fanout(message),
-            key => RequestKind::Operation(OperationBody::Publish { message, key }),
-        };
-        let started_at = (self.wall_clock)();
-        let response = self.owners.requester.request(channel, options, kind).await;
-        let elapsed = (self.wall_clock)().saturating_sub(started_at);
-        self.metrics.publish_latency.record(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX));
-        match response {
-            // The message isn't stored: the owner has recorded only its key.
-            Ok(Reply::Published { .. }) if !is_stored => Ok(PublishResult::new(None, 0)),
-            Ok(Reply::Published { position, copies }) => Ok(PublishResult::new(position, copies)),
-            Ok(reply) => Err(unexpected_reply(&reply)),
-            Err(error) => Err(error),
-        }
+        names: &[String],
+        content: PublishFields<'_>,
+    ) -> Result<Broadcast, ApiError> {
+        let content = content.into_message(self.message_bytes_max, self.wall_clock)?;
+        Ok(Broadcast { channels: names.iter().map(|name| parse_channel(name)).collect(), content })
     }
 
-    pub(crate) async fn presence(&self, fields: Params<'_>) -> Result<PresenceResult, ApiError> {
-        let (channel, options) = self.owners.channel_with_presence(fields)?;
-        let response = self.owners.read(channel, options.options(), Query::Presence).await?;
+    pub(crate) async fn presence(
+        &self,
+        mut fields: Params<'_>,
+    ) -> Result<PresenceResult, ApiError> {
+        let response = self.owners.read_presence(&fields.required::<String>("channel")?).await?;
         let Response::Presence(clients) = &*response else {
             return Err(unexpected_reply(&response));
         };
         let bytes = clients.iter().map(ClientInfo::size_bytes).sum();
-        let presence = self.encode_response(&response, bytes, || results::presence(clients))?;
+        let presence = self.encode_response(&response, bytes, || encode::presence(clients))?;
         Ok(PresenceResult { presence })
     }
 
@@ -267,7 +233,7 @@ impl Api {
         };
         let bytes = Publication::reply_capacity(publications);
         let publications =
-            self.encode_response(&response, bytes, || results::publications(publications))?;
+            self.encode_response(&response, bytes, || encode::publications(publications))?;
         Ok(HistoryResult { publications, offset: latest.offset, epoch: latest.epoch.to_string() })
     }
 
@@ -289,8 +255,14 @@ impl Api {
 }
 
 impl OwnerClient {
-    async fn presence_stats(&self, fields: Params<'_>) -> Result<StatsResult, ApiError> {
-        let (channel, options) = self.channel_with_presence(fields)?;
+    pub(crate) async fn read_presence(&self, name: &str) -> Result<Shared<Response>, ApiError> {
+        let (channel, options) = self.channel_with_presence(name)?;
+        self.read(channel, options.options(), Query::Presence).await
+    }
+
+    async fn presence_stats(&self, mut fields: Params<'_>) -> Result<StatsResult, ApiError> {
+        let (channel, options) =
+            self.channel_with_presence(&fields.required::<String>("channel")?)?;
         match &*self.read(channel, options.options(), Query::PresenceStats).await? {
             &Response::PresenceStats { clients, users } => {
                 Ok(StatsResult { num_clients: clients, num_users: users })
@@ -325,16 +297,12 @@ impl OwnerClient {
         Ok(Position { offset: since.offset, ..latest })
     }
 
-    fn channel_with_presence(
-        &self,
-        mut fields: Params<'_>,
-    ) -> Result<(Channel, &Namespace), ApiError> {
-        let name: String = fields.required("channel")?;
-        let (channel, options) = self.channel(&name)?;
+    fn channel_with_presence(&self, name: &str) -> Result<(Channel, &Namespace), ApiError> {
+        let (channel, options) = self.channel(name)?;
         if options.presence {
             Ok((channel, options))
         } else {
-            Err(feature_disabled(&name, "presence"))
+            Err(feature_disabled(name, "presence"))
         }
     }
 }

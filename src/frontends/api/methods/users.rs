@@ -8,10 +8,11 @@ use serde_json::value::RawValue;
 use super::{ApiMethod, run};
 use crate::Api;
 use crate::concurrency::run_buffered;
-use crate::content::{KEY, MessageWithKeys, PublishFields};
+use crate::content::{KEY, PublishFields};
 use crate::error::{ApiError, ErrorBody};
 use crate::owners::{OwnerClient, unexpected_reply};
 use crate::params::{Params, missing_field};
+use crate::publications::{Broadcast, Outcomes};
 use crate::results::{PublishResult, to_raw};
 use crate::schema::*;
 use orbweb_config::ApiRight::{Publish, Read};
@@ -90,7 +91,7 @@ struct UserError {
 
 /// Result of `send`, by user.
 #[derive(Serialize)]
-pub(super) struct SendResult {
+pub(crate) struct SendResult {
     users: BTreeMap<String, SendOutcome>,
 }
 
@@ -111,40 +112,41 @@ enum SendOutcome {
 
 impl Api {
     async fn send(&self, fields: Params<'_>) -> Result<SendResult, ApiError> {
-        let (users, content) = parse_send_params(fields)?;
-        let mut message = content.into_message(self.message_bytes_max, self.wall_clock)?;
-        let span = self.start_span(&format!("#{}", users[0]), &mut message.message);
-        let futures = users.into_iter().map(|user| {
-            let message = message.clone();
-            async move {
-                let outcome = match self.send_to(&user, message).await {
-                    Ok((published, devices)) => SendOutcome::Taken { place: published, devices },
-                    Err(error) => SendOutcome::Failed(UserError { error: error.body() }),
-                };
-                (user, outcome)
-            }
-        });
-        let users = run_buffered(futures).await.into_iter().collect();
-        if let Some(span) = span {
-            span.end(false);
-        }
-        Ok(SendResult { users })
+        let (users, broadcast) = self.parse_send(fields)?;
+        Ok(self.send_result(users, self.publish_one(broadcast).await).await)
     }
 
-    /// Publishes to the user's inbox, and counts the connections that receive the message. The count is `None` if a
-    /// node doesn't respond. That isn't an error: the message is in the inbox, and a retry would duplicate it.
-    async fn send_to(
+    /// Returns the recipients, and the message for their inboxes.
+    pub(crate) fn parse_send(
         &self,
-        user: &str,
-        message: MessageWithKeys,
-    ) -> Result<(PublishResult, Option<usize>), ApiError> {
-        let (inbox, _) = self.owners.inbox(user)?;
-        let published = self.publish_to(inbox.as_str(), false, message).await?;
-        let connections = self
-            .owners
-            .control_connections(user, ConnectionSelector::default(), ConnectionAction::Count)
-            .await;
-        Ok((published, connections.ok().map(|connections| connections.len())))
+        mut fields: Params<'_>,
+    ) -> Result<(Vec<String>, Broadcast), ApiError> {
+        let users: Vec<String> = fields.required("users")?;
+        let data = fields.payload("data").ok_or_else(|| missing_field("data"))?;
+        let content = PublishFields::from_data(data, fields.optional("idempotency_key")?);
+        fields.reject_unknown()?;
+        check_user_count(&users)?;
+
+        let content = content.into_message(self.message_bytes_max, self.wall_clock)?;
+        let channels = users.iter().map(|user| Ok(self.owners.inbox(user)?.0)).collect();
+        Ok((users, Broadcast { channels, content }))
+    }
+
+    /// Adds the number of connections that receive each message. It is `None` if a node doesn't respond. That isn't an
+    /// error: the message is in the inbox, and a retry would duplicate it.
+    pub(crate) async fn send_result(&self, users: Vec<String>, outcomes: Outcomes) -> SendResult {
+        let futures = users.into_iter().zip(outcomes).map(|(user, outcome)| async move {
+            let outcome = match outcome {
+                Ok(place) => {
+                    let (all, count) = (ConnectionSelector::default(), ConnectionAction::Count);
+                    let connections = self.owners.control_connections(&user, all, count).await;
+                    SendOutcome::Taken { place, devices: connections.ok().map(|it| it.len()) }
+                }
+                Err(error) => SendOutcome::Failed(UserError { error: error.body() }),
+            };
+            (user, outcome)
+        });
+        SendResult { users: run_buffered(futures).await.into_iter().collect() }
     }
 }
 
@@ -176,18 +178,6 @@ impl OwnerClient {
             response => Err(unexpected_reply(response)),
         }
     }
-}
-
-/// Parses the recipients and the payload of `send`.
-pub(crate) fn parse_send_params(
-    mut fields: Params<'_>,
-) -> Result<(Vec<String>, PublishFields<'_>), ApiError> {
-    let users: Vec<String> = fields.required("users")?;
-    let data = fields.payload("data").ok_or_else(|| missing_field("data"))?;
-    let idempotency_key = fields.optional("idempotency_key")?;
-    fields.reject_unknown()?;
-    check_user_count(&users)?;
-    Ok((users, PublishFields::from_data(data, idempotency_key)))
 }
 
 fn check_user_count(users: &[String]) -> Result<(), ApiError> {

@@ -166,3 +166,27 @@ async fn broadcast_returns_a_result_for_each_channel() {
     assert!(node.take_requests().is_empty(), "none of them is published");
     assert_eq!(node.call_err("broadcast", json!({"channels": [], "data": 1})).await.0, 107);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_starts_its_publications_in_order_and_returns_the_result_of_each() {
+    let node = node();
+    let channels = Vec::from_iter((0..1_000).map(|n| format!("chat:{n}")));
+    let commands = json!([
+        {"broadcast": {"channels": channels, "data": 1}},
+        {"publish": {"channel": "chat:999"}},
+        {"publish": {"channel": "chat:999", "data": 2}},
+        {"publish": {"channel": "nowhere:x", "data": 3}},
+        {"publish": {"channel": "chat:999", "data": 4, "skip_history": true}},
+        {"history": {"channel": "chat:last"}},
+    ]);
+    let reply = node.call("batch", json!({ "commands": commands })).await;
+
+    let replies = reply["replies"].as_array().expect("a list");
+    let fields = replies.iter().flat_map(|reply| reply.as_object().expect("an object").keys());
+    assert!(fields.eq(["broadcast", "error", "publish", "error", "publish", "history"]), "{reply}");
+    assert_eq!((&replies[2]["publish"]["offset"], &replies[4]["publish"]), (&json!(8), &json!({})));
+
+    let requested = Vec::from_iter(node.take_requests().into_iter().map(|(channel, _)| channel));
+    assert_eq!(requested[..1_000], channels);
+    assert_eq!(requested[1_000..], ["chat:999", "chat:999", "chat:last"]);
+}

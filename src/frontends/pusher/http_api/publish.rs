@@ -1,14 +1,14 @@
 //! Validates the events of a backend, and publishes them through the server API.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use serde_json::value::RawValue;
 use tokio::time::{Instant, sleep};
 
-use super::{AuthenticatedRequest, HttpError, bad_request};
+use super::{AuthenticatedRequest, CALLER, HttpError, bad_request};
 use crate::event_data::{TaggedData, parse_socket_id, socket_id};
-use crate::schema::{BroadcastError, BroadcastParams, BroadcastResult, EventBody};
+use crate::schema::EventBody;
+use orbweb_api::{ApiError, InternalEvent};
 use orbweb_protocol::codes::ErrorCode;
 
 /// How long an event is repeated after its channel's owner has died. This is less than the 4.5 s after which a request
@@ -17,12 +17,9 @@ const RETRY_WINDOW: Duration = Duration::from_secs(4);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl AuthenticatedRequest {
-    /// Checks an event against every limit, and builds the call that publishes it. Nothing is published yet, so after
-    /// an error the backend can correct its request and resend all of it.
-    pub(super) fn prepare_broadcast(
-        &self,
-        event: &EventBody,
-    ) -> Result<BroadcastParams, HttpError> {
+    /// Checks an event against every limit. Nothing is published yet, so after an error the backend can correct its
+    /// request and resend all of it.
+    pub(super) fn prepare_event(&self, event: &EventBody<'_>) -> Result<InternalEvent, HttpError> {
         let names: BTreeSet<&str> = event.channels().collect();
         let max = self.app.limits.event_channels_max;
         if !event.has_channels() || names.len() > max {
@@ -52,39 +49,50 @@ impl AuthenticatedRequest {
                 );
                 return Err(HttpError(StatusCode::PAYLOAD_TOO_LARGE, reason));
             }
-            channels.push(channel.to_string());
+            channels.push(channel);
         }
-        let data = RawValue::from_string(data).map_err(|error| bad_request(error.to_string()))?;
-        Ok(BroadcastParams { channels, data, tags })
+        Ok(InternalEvent { channels, message: self.api.prepare_message(&data, tags)? })
     }
 
-    /// Publishes an event. If the owner of a channel without history dies, the outcome is unknown. Pusher's libraries
-    /// don't retry, so this repeats the event for such channels.
-    pub(super) async fn publish(&self, mut params: BroadcastParams) -> Result<(), HttpError> {
+    /// Publishes events. If the owner of a channel without history dies, the outcome is unknown. Pusher's libraries
+    /// don't retry, so this repeats the events for such channels.
+    pub(super) async fn publish(&self, mut events: Vec<InternalEvent>) -> Result<(), HttpError> {
         let retry_until = Instant::now() + RETRY_WINDOW;
-        while !params.channels.is_empty() {
-            let BroadcastResult { responses } = self.call("broadcast", &params).await?;
-            for (channel, response) in
-                std::mem::take(&mut params.channels).into_iter().zip(responses)
-            {
-                let Some(BroadcastError { code, message }) = response.error else { continue };
-                let is_unknown = code == ErrorCode::Internal.code();
-                if is_unknown && Instant::now() < retry_until {
-                    params.channels.push(channel);
-                    continue;
-                }
-                let is_temporary = is_unknown || code >= 110;
-                let status = if is_temporary {
-                    StatusCode::SERVICE_UNAVAILABLE
-                } else {
-                    StatusCode::BAD_REQUEST
-                };
-                return Err(HttpError(status, message));
+        loop {
+            let errors = self.api.publish_internal(CALLER, &events).await?;
+            keep_unknown(&mut events, errors, Instant::now() < retry_until)?;
+            if events.is_empty() {
+                return Ok(());
             }
-            if !params.channels.is_empty() {
-                sleep(RETRY_DELAY).await;
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Removes the channels that have got their events. Fails unless the others can be repeated in order.
+fn keep_unknown(
+    events: &mut Vec<InternalEvent>,
+    errors: Vec<Vec<Option<ApiError>>>,
+    may_retry: bool,
+) -> Result<(), HttpError> {
+    let mut unknown = BTreeMap::new();
+    for (event, errors) in events.iter_mut().zip(errors) {
+        for (channel, error) in std::mem::take(&mut event.channels).into_iter().zip(errors) {
+            match error {
+                Some(error) if may_retry && error.code() == ErrorCode::Internal => {
+                    event.channels.push(channel.clone());
+                    unknown.insert(channel, error);
+                }
+                Some(error) => return Err(error.into()),
+                None => {
+                    if let Some(overtaken) = unknown.remove(&channel) {
+                        return Err(overtaken.into());
+                    }
+                }
             }
         }
-        Ok(())
     }
+
+    events.retain(|event| !event.channels.is_empty());
+    Ok(())
 }

@@ -1,9 +1,10 @@
 //! The latest publications of a channel or an inbox, as shown by `find`.
 use serde::Serialize;
 
+use crate::encode;
 use crate::error::ApiError;
 use crate::owners::{OwnerClient, unexpected_reply};
-use crate::results::{self, Encoded};
+use crate::results::Encoded;
 use orbweb_config::Namespace;
 use orbweb_delivery::event::HistoryQuery;
 use orbweb_protocol::channel::Channel;
@@ -37,7 +38,7 @@ impl OwnerClient {
         match &*self.read(channel, options.options(), Query::History(query)).await? {
             Response::History { publications, position } => Ok(Some(HistoryTail {
                 offset: position.offset,
-                publications: Encoded(results::publications(publications).into()),
+                publications: Encoded(encode::publications(publications).into()),
             })),
             response => Err(unexpected_reply(response)),
         }
