@@ -147,7 +147,14 @@ impl Router {
                 self.control.submit(id, options, command, queries, context)
             }
             RequestKind::ControlDone { remote_id, connections } => {
-                self.control.handle_shard_done(id.shard, remote_id, connections, context);
+                let interests = &self.subscriptions.interests;
+                self.control.handle_shard_done(
+                    id.shard,
+                    remote_id,
+                    connections,
+                    interests,
+                    context,
+                );
             }
         }
     }
@@ -353,10 +360,10 @@ impl Router {
         let Subscriptions { interests, anti_entropy, .. } = &mut self.subscriptions;
         self.apply_waits.tick(interests, &mut self.queries, context);
         self.searches.tick(interests, context);
-        self.control.tick(context);
+        self.control.tick(interests, context);
         self.reads.tick(&mut self.queries, context);
         self.queries.send_due(context);
-        anti_entropy.tick(interests, context);
+        anti_entropy.tick(interests, &self.queries, context);
     }
 }
 

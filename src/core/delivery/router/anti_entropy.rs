@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Context;
-use super::queries::QUERY_TIMEOUT_MS;
+use super::queries::{QUERY_TIMEOUT_MS, Queries};
 use crate::interest::Interests;
 use orbweb_protocol::ids::{Incarnation, Slot};
 use orbweb_protocol::peer::{Lane, PeerFrame, SlotDigest};
@@ -15,6 +15,9 @@ use orbweb_slots::mutant::{Rule, is_disabled};
 const STALE_QUERY_WINDOW_MS: u64 = 2 * QUERY_TIMEOUT_MS;
 /// The interval between two rounds of comparisons, in milliseconds.
 const COMPARE_INTERVAL_MS: u64 = 5_000;
+/// A slot with a subscription in flight is compared only in one of this many rounds. Its fingerprints differ until the
+/// response arrives, so in a reconnect storm each round would resend and reread all channels of many slots.
+const BUSY_SLOT_ROUNDS: u16 = 6;
 /// How many slots are compared per tick.
 const SLOTS_PER_TICK: usize = 1_024;
 
@@ -30,6 +33,10 @@ pub(super) struct AntiEntropy {
     cursor: Slot,
     /// When the last round finished.
     last_round_at: Millis,
+    /// Counts the rounds, modulo [`BUSY_SLOT_ROUNDS`].
+    round: u16,
+    /// Whether the current round follows a loss, and so compares busy slots, too.
+    is_urgent: bool,
 }
 
 impl AntiEntropy {
@@ -60,6 +67,7 @@ impl AntiEntropy {
     /// Starts a new round at the next tick, because deliveries from owners may have been lost with a link.
     pub(super) fn restart(&mut self) {
         (self.cursor, self.last_round_at) = (Slot(0), Millis(0));
+        self.is_urgent = true;
     }
 
     /// Compares slots with their new owner. It may not have known this node when it claimed them, and learns of the
@@ -80,19 +88,31 @@ impl AntiEntropy {
     }
 
     /// Sends each owner the fingerprints of this node's interest, every [`COMPARE_INTERVAL_MS`].
-    pub(super) fn tick(&mut self, interests: &Interests, context: &mut Context<'_>) {
+    pub(super) fn tick(
+        &mut self,
+        interests: &Interests,
+        queries: &Queries,
+        context: &mut Context<'_>,
+    ) {
         if self.cursor == Slot(0) && context.now.since(self.last_round_at) < COMPARE_INTERVAL_MS {
             return;
         }
         let reported = self.reported.range(self.cursor..).take(SLOTS_PER_TICK);
-        let slots: Vec<Slot> = reported.copied().collect();
+        let mut slots: Vec<Slot> = reported.copied().collect();
         self.cursor = match slots.last() {
             Some(last) if slots.len() == SLOTS_PER_TICK => Slot(last.0.saturating_add(1)),
             _ => Slot(0),
         };
-        if self.cursor == Slot(0) {
-            self.last_round_at = context.now;
+
+        if !self.is_urgent {
+            let busy = queries.subscribing_slots();
+            slots.retain(|slot| !busy.contains(slot) || slot.0 % BUSY_SLOT_ROUNDS == self.round);
         }
+        if self.cursor == Slot(0) {
+            (self.last_round_at, self.is_urgent) = (context.now, false);
+            self.round = (self.round + 1) % BUSY_SLOT_ROUNDS;
+        }
+
         let mut digests: BTreeMap<Incarnation, Vec<SlotDigest>> = BTreeMap::new();
         for slot in slots {
             if let Some(owner) = context.preferred_owner(slot) {

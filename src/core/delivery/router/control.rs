@@ -3,7 +3,7 @@
 //!
 //! 1. The coordinator queries the owner of the inbox for the nodes that have connections of the user.
 //! 2. The coordinator sends `PeerFrame::ControlCommand` to each of these nodes.
-//! 3. Each node passes the command to its shards.
+//! 3. Each node passes the command to its shards. After a `subscribe`, it waits for the owner of the channel.
 //! 4. Each node responds with `PeerFrame::ControlResult`, which lists the matching connections.
 //!
 //! Cluster-wide queries and commands for anonymous clients go to all nodes. A node executes each mutating command only
@@ -23,7 +23,7 @@ use crate::operations::{Destination, OPERATION_TIMEOUT_MS};
 use orbweb_members::state::ClusterState;
 use orbweb_protocol::channel::{Channel, ChannelOptions};
 use orbweb_protocol::codes::ErrorCode;
-use orbweb_protocol::ids::{Incarnation, NodeName};
+use orbweb_protocol::ids::{ClientId, Incarnation, NodeName};
 use orbweb_protocol::peer::{
     ConnectionAction, ConnectionSelector, ControlCommand, ControlResult, Lane, PeerFrame, Query,
     Response,
@@ -57,6 +57,8 @@ struct Execution {
     started_at: Millis,
     /// A read-only command isn't kept for deduplication, because executing it again is harmless.
     read_only: bool,
+    /// For a `subscribe` that the shards haven't executed yet: the user's inbox, and the channel.
+    subscription: Option<(Channel, Channel)>,
 }
 
 /// The control commands in progress, both those that this node coordinates and those that it executes.
@@ -64,6 +66,8 @@ struct Execution {
 pub(crate) struct ControlCommands {
     calls: ScatterGather<Gathered>,
     executions: BTreeMap<RemoteRequestId, Execution>,
+    /// The executions whose clients wait for the owner of a channel. A publication before that would miss them.
+    subscribing: BTreeMap<RemoteRequestId, (Channel, Vec<ClientId>)>,
     /// The number of shards with clients; they have the lowest ids. Commands for anonymous clients go to all of them.
     pub(crate) shards: u16,
 }
@@ -191,8 +195,13 @@ impl ControlCommands {
         };
         let (pending_shards, started_at) = (shards.iter().copied().collect(), context.now);
         let read_only = matches!(action, ConnectionAction::Count | ConnectionAction::Describe);
+        let subscription = match action {
+            ConnectionAction::Subscribe(it) => Some((user.clone(), it.channel.clone())),
+            _ => None,
+        };
+        let connections = Vec::new();
         let execution =
-            Execution { pending_shards, connections: Vec::new(), started_at, read_only };
+            Execution { pending_shards, connections, started_at, read_only, subscription };
         self.executions.insert(remote_id, execution);
         if shards.is_empty() {
             return self.respond_if_done(remote_id, context);
@@ -209,22 +218,44 @@ impl ControlCommands {
         shard: ShardId,
         remote_id: RemoteRequestId,
         connections: Vec<Bytes>,
+        interests: &Interests,
         context: &mut Context<'_>,
     ) {
         let Some(execution) = self.executions.get_mut(&remote_id) else { return };
         if execution.pending_shards.remove(&shard) {
             execution.connections.extend(connections);
         }
+
+        // A shard reports after its requests, so these are pending or done.
+        let is_executed = execution.pending_shards.is_empty();
+        if let Some((user, channel)) = execution.subscription.take_if(|_| is_executed) {
+            let clients = pending_clients(&user, &channel, interests, context);
+            if !clients.is_empty() {
+                self.subscribing.insert(remote_id, (channel, clients));
+            }
+        }
         self.respond_if_done(remote_id, context);
+    }
+
+    /// Responds to the commands whose clients are subscribed. Call this whenever subscriptions may have started.
+    pub(super) fn advance(&mut self, interests: &Interests, context: &mut Context<'_>) {
+        let done = self.subscribing.extract_if(.., |_, (channel, clients)| {
+            let interest = interests.get(context.slot(channel), channel);
+            interest.is_none_or(|it| clients.iter().all(|client| !it.pending.contains_key(client)))
+        });
+        for (remote_id, _) in Vec::from_iter(done) {
+            self.respond_if_done(remote_id, context);
+        }
     }
 
     /// Responds to the coordinator if all shards have executed the command.
     fn respond_if_done(&mut self, remote_id: RemoteRequestId, context: &mut Context<'_>) {
-        let Some(execution) =
-            self.executions.get(&remote_id).filter(|it| it.pending_shards.is_empty())
+        let execution = self.executions.get(&remote_id).filter(|it| it.pending_shards.is_empty());
+        let Some(execution) = execution.filter(|_| !self.subscribing.contains_key(&remote_id))
         else {
             return;
         };
+
         let mut budget = RESULT_BYTES_MAX;
         let included = execution.connections.iter().take_while(|connection| {
             let remaining = budget.checked_sub(connection.len());
@@ -240,18 +271,35 @@ impl ControlCommands {
     }
 }
 
+/// The local connections of a user whose subscriptions to a channel are pending. Anonymous ones can't be told from
+/// others.
+fn pending_clients(
+    user: &Channel,
+    channel: &Channel,
+    interests: &Interests,
+    context: &Context<'_>,
+) -> Vec<ClientId> {
+    let [connections, interest] = [user, channel].map(|it| interests.get(context.slot(it), it));
+    let is_users = |client: &ClientId| {
+        user.is_anonymous() || connections.is_some_and(|it| it.subscribers.contains_key(client))
+    };
+    interest.into_iter().flat_map(|it| it.pending.keys().copied()).filter(is_users).collect()
+}
+
 impl ControlCommands {
     /// Whether no call is pending here, and no coordinator waits for this node.
     pub(super) fn is_idle(&self) -> bool {
         self.calls.is_empty()
+            && self.subscribing.is_empty()
             && self.executions.values().all(|execution| execution.pending_shards.is_empty())
     }
 
     /// Retries and times out pending calls, and drops executions that can no longer be retried.
-    pub(super) fn tick(&mut self, context: &mut Context<'_>) {
+    pub(super) fn tick(&mut self, interests: &Interests, context: &mut Context<'_>) {
         let now = context.now;
         self.executions
             .retain(|_, execution| now.since(execution.started_at) < OPERATION_TIMEOUT_MS);
+        self.advance(interests, context);
         self.complete_calls(context);
         self.calls.retry(context);
     }

@@ -254,6 +254,13 @@ impl Queries {
         Some(self.last_number)
     }
 
+    /// The slots in which a subscription waits for its response.
+    pub(super) fn subscribing_slots(&self) -> BTreeSet<Slot> {
+        let subscribing =
+            self.pending.values().filter(|it| matches!(it.purpose, Purpose::Subscribe { .. }));
+        subscribing.map(|it| it.to.slot).collect()
+    }
+
     /// Replaces the usual timeout of a query with one that is no shorter.
     pub(super) fn set_timeout(&mut self, number: u64, timeout_ms: u64) {
         if let Some(pending) = self.pending.get_mut(&number) {

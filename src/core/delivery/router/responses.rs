@@ -30,6 +30,7 @@ impl Router {
             self.dispatch_response(number, pending, response, context);
         }
         self.apply_waits.advance(&self.subscriptions.interests, &mut self.queries, context);
+        self.control.advance(&self.subscriptions.interests, context);
     }
 
     /// Completes unanswered queries as if the owner had returned an internal error.

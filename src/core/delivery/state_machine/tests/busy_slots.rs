@@ -356,3 +356,25 @@ fn a_withdrawn_write_doesnt_run_at_the_next_owner() {
     assert_eq!(mesh.replies[&number], Reply::Values(ValueReply::Conflict));
     assert_eq!(mesh.elements(follower), ["before"]);
 }
+
+#[test]
+fn a_slot_with_subscriptions_in_flight_is_compared_seldom_but_not_never() {
+    for (is_busy, comparisons) in [(false, 6), (true, 1)] {
+        let mut mesh = Mesh::new();
+        let [_, _, requester] = mesh.roles();
+        mesh.connect(requester, 1);
+        mesh.run(6_000);
+
+        mesh.drop_if = |frame| matches!(frame, PeerFrame::Query { .. } | PeerFrame::Digest { .. });
+        for client in (2..32).map(ClientId) {
+            if is_busy {
+                let subscribe = RequestKind::Subscribe { client, info: None, recover: Recover::No };
+                mesh.start_request(requester, alice(), subscribe);
+            }
+            mesh.run(1_000);
+        }
+        let digests =
+            mesh.dropped.iter().filter(|(_, it)| matches!(it.frame, PeerFrame::Digest { .. }));
+        assert_eq!(digests.count(), comparisons);
+    }
+}

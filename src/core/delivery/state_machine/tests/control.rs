@@ -1,6 +1,7 @@
 //! Control commands of the server API reach a user's connections on all nodes, and revoked tokens stay revoked.
+use super::await_applied::{room, subscribe};
 use super::*;
-use orbweb_protocol::peer::{ConnectionSelector, ControlCommand, ControlResult};
+use orbweb_protocol::peer::{ConnectionSelector, ControlCommand, ControlResult, Subscription};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -88,6 +89,25 @@ fn a_new_owner_also_lists_nodes_that_have_not_reported_their_interest_yet() {
     mesh.run(1_000);
     assert_eq!(connections(mesh.request(next, control_command(close()))), 1);
     assert_eq!(mesh.executed, [(requester, close())]);
+}
+
+#[test]
+fn a_subscribe_returns_only_when_the_owner_of_the_channel_knows_the_connection() {
+    let mut mesh = Mesh::new();
+    let placement = mesh.machines[&Incarnation(1)].ownership().cluster_state().placement.clone();
+    let node = placement.preference_list(room().slot(SLOTS)).last().expect("three nodes");
+    mesh.connect(node, 1);
+
+    // The mesh has no sessions, so the test sends the request of the connection.
+    mesh.drop_if = |frame| matches!(frame, PeerFrame::Query { channel, .. } if *channel == room());
+    mesh.start_ephemeral_request(node, room(), subscribe(1));
+    let action = ConnectionAction::Subscribe(Subscription::new(room()).into());
+    let request = mesh.start_request(node, alice(), control_command(action));
+    mesh.run(1_000);
+    assert_eq!(mesh.replies.get(&request), None);
+
+    mesh.deliver_dropped();
+    assert_eq!(mesh.replies.remove(&request).map(connections), Some(1));
 }
 
 #[test]
