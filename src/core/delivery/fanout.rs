@@ -3,7 +3,8 @@
 //! 1. The publisher's node numbers the publication and keeps it (`fanout/publisher.rs`). It sends it to the owner of the
 //!    epoch that it has promised, and sends it again whenever that promise changes.
 //! 2. The owner relays it to each node that may have subscribers (`fanout/relay.rs`). So all see one order.
-//!    If it has an idempotency key, the owner replicates that first.
+//!    If it has an idempotency key, the owner replicates that first. If its publisher's node then dies, a retry with that
+//!    key is relayed in its name.
 //! 3. Each of these nodes delivers it, unless another owner has relayed it before (`fanout/duplicates.rs`).
 //! 4. When all have acknowledged it, the owner *confirms* it, and the publisher's node drops it.
 //!

@@ -54,6 +54,7 @@
 
 mod data;
 pub mod mutant;
+pub mod origin;
 pub mod owner;
 mod slot;
 pub mod validate;

@@ -70,6 +70,8 @@ orbweb_protocol::rules! {
     ExportNeedsReplica = "export-needs-replica",
     /// After a power loss, a history is removed only when all disks that may have its last publications are back.
     RemovalNeedsDisks = "removal-needs-disks",
+    /// A retry is relayed if the first publication with its key may have died with its publisher's node.
+    RetryReplacesOrphan = "retry-replaces-orphan",
     /// A restored publication is appended only right after its predecessor.
     RestoreContinuesStream = "restore-continues-stream",
     /// A restored publication is skipped only if the one in its place is committed.

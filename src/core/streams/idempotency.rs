@@ -238,6 +238,19 @@ impl IdempotencyKeys {
         known.filter(move |key_use| key_use.expires_at > now).map(|key_use| key_use.operation)
     }
 
+    /// About how long ago an operation has used a key that is no version.
+    pub fn age_ms(
+        &self,
+        channel: &Channel,
+        key: &Arc<str>,
+        operation: OperationId,
+        now: Millis,
+    ) -> Option<u64> {
+        let uses = self.uses.get(&ChannelKey::new(channel, key.clone()))?;
+        let key_use = uses.iter().find(|key_use| key_use.operation == operation)?;
+        Some(IDEMPOTENCY_TTL_MS.saturating_sub(key_use.expires_at.since(now)))
+    }
+
     /// The versions that a later one of the same version epoch has superseded, by channel.
     fn superseded(&self) -> BTreeMap<&Channel, Vec<&Arc<str>>> {
         let versions = self.uses.keys().filter(|it| is_version(&it.key));

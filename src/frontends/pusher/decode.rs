@@ -263,7 +263,7 @@ fn member_grant(app: &App, channel_data: &str, client: &ClientInfo) -> Result<Gr
     let data = serde_json::from_str::<ChannelData<'_>>(channel_data).ok();
     let member = data.and_then(|data| Some((user_id::parse(data.user_id)?, data.user_info)));
     let ((id, is_number), info) = member.ok_or_else(|| {
-        format!("channel_data must be JSON with a user_id of at most {USER_ID_BYTES_MAX} bytes")
+        format!("channel_data must be JSON whose user_id is a string or an integer of at most {USER_ID_BYTES_MAX} bytes")
     })?;
     let conn_info = if is_number { user_id::number_marker(&id).into() } else { Bytes::new() };
     let mut info = parse_user_info(app, info)?;

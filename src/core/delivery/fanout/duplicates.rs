@@ -7,9 +7,10 @@ use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Incarnation;
 use orbweb_protocol::peer::NumberedPublication;
 use orbweb_protocol::time::Millis;
+use orbweb_slots::origin::Origin;
 use orbweb_streams::idempotency::IDEMPOTENCY_TTL_MS;
 
-/// The recent deliveries, by publisher's node.
+/// The recent deliveries, by the short form of the publisher's node.
 #[derive(Debug, Default)]
 pub(super) struct Duplicates(BTreeMap<Incarnation, Delivered>);
 
@@ -44,7 +45,7 @@ impl Duplicates {
             return false;
         }
 
-        let delivered = self.0.entry(publisher).or_default();
+        let delivered = self.0.entry(Origin::shorten(publisher)).or_default();
         delivered.lowest_pending = delivered.lowest_pending.max(lowest_pending);
         delivered.last_arrival_at = cx.now;
         let last = delivered.last_numbers.entry(channel.clone()).or_default();
@@ -63,7 +64,8 @@ impl Duplicates {
             last_numbers.retain(|_, number| number >= lowest_pending);
 
             // An owner that resumes after a long stall may still relay old copies.
-            !is_idle || cx.ownership.cluster_state().is_live(*publisher)
+            let mut live = cx.ownership.cluster_state().live.iter();
+            !is_idle || live.any(|node| Origin::shorten(*node) == *publisher)
         });
     }
 }

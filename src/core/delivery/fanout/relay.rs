@@ -8,7 +8,7 @@ use crate::mutant::{Rule, is_disabled};
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::Incarnation;
-use orbweb_protocol::peer::{FanoutMessage, NumberedPublication};
+use orbweb_protocol::peer::FanoutMessage;
 use orbweb_protocol::time::Millis;
 use orbweb_slots::fanout::{FanoutRequest, FanoutRoute, KeyState};
 use orbweb_slots::owner::Ownership;
@@ -147,7 +147,7 @@ impl Fanout {
 
         let mut recipients = SmallVec::new();
         for node in nodes {
-            if let Some(sequence) = self.relay_to(node, publisher, publication, cx) {
+            if let Some(sequence) = self.relay_to(node, &incoming.request, cx) {
                 recipients.push((node, sequence));
             }
         }
@@ -172,16 +172,16 @@ impl Fanout {
     fn relay_to(
         &mut self,
         node: Incarnation,
-        publisher: Incarnation,
-        publication: &NumberedPublication,
+        request: &FanoutRequest,
         cx: &mut Context<'_>,
     ) -> Option<u64> {
+        let (publisher, publication) = request.to_relay();
         if node == self.me {
-            self.deliver(publisher, publication.clone(), cx);
+            self.deliver(publisher, publication, cx);
             return None;
         }
 
-        let message = FanoutMessage::Deliver { publisher, publication: publication.clone() };
+        let message = FanoutMessage::Deliver { publisher, publication };
         let sequence = self.peers.push(node, message, cx.now);
         self.peers.flush(node, cx);
         sequence

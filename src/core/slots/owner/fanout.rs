@@ -7,11 +7,13 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::Ownership;
 use crate::mutant::{Rule, is_disabled};
+use crate::origin::{Origin, PROTOCOL_OF_ORIGINS};
 use crate::slot::headroom::NewData;
 use crate::slot::output::Output;
 use crate::slot::owned::OwnedSlot;
 use orbweb_protocol::codes::ErrorCode;
 use orbweb_protocol::ids::{Epoch, Incarnation, Slot};
+use orbweb_protocol::link::PROTOCOL_MIN;
 use orbweb_protocol::message::OperationId;
 use orbweb_protocol::peer::{NumberedPublication, PeerFrame, SlotEpoch};
 use orbweb_protocol::time::Millis;
@@ -34,9 +36,24 @@ pub struct FanoutRequest {
 
 impl FanoutRequest {
     /// The identity under which the slot stores its key. With it, the next owner recognises a resent copy.
-    fn operation(&self) -> OperationId {
-        let hash = xxh3_128_with_seed(&self.publisher.0.to_le_bytes(), self.publication.number);
+    fn operation(&self, protocol_version: u16) -> OperationId {
+        let number = self.publication.number;
+        if protocol_version >= PROTOCOL_OF_ORIGINS {
+            return Origin { publisher: Origin::shorten(self.publisher), number }.to_operation();
+        }
+        let hash = xxh3_128_with_seed(&self.publisher.0.to_le_bytes(), number);
         OperationId { requester: Incarnation(hash), number: 0 }
+    }
+
+    /// The publisher and the publication that subscribers' nodes get. A retry goes in the name of the first publication
+    /// with its key, so that those which have got that one discard it.
+    pub fn to_relay(&self) -> (Incarnation, NumberedPublication) {
+        let publication = self.publication.clone();
+        let Some(KeyState::Logged { first: Some((origin, age_ms)), .. }) = self.key else {
+            return (self.publisher, publication);
+        };
+        let Origin { publisher, number } = origin;
+        (publisher, NumberedPublication { number, lowest_pending: 0, age_ms, ..publication })
     }
 }
 
@@ -51,6 +68,8 @@ pub enum KeyState {
         index: u64,
         /// Whether another publication has used it first.
         is_duplicate: bool,
+        /// That publication and its age in milliseconds, if they are known.
+        first: Option<(Origin, u64)>,
     },
     /// The slot has no capacity for it.
     Refused(ErrorCode),
@@ -108,8 +127,16 @@ impl Ownership {
             return false;
         }
 
-        let operation = request.operation();
-        let first = owned.open_data(cx.node).operation_of_key(channel, key, now);
+        let version = cx.node.cluster.protocol_version;
+        let operation = request.operation(version);
+        let data = owned.open_data(cx.node);
+        let first = data.operation_of_key(channel, key, now);
+        let own = [PROTOCOL_MIN, PROTOCOL_OF_ORIGINS].map(|version| request.operation(version));
+        let other = first.filter(|first| !own.contains(first));
+        let origin = other.filter(|_| version >= PROTOCOL_OF_ORIGINS).and_then(|other| {
+            Origin::from_operation(other)
+                .zip(data.idempotency_keys().age_ms(channel, key, other, now))
+        });
         if first.is_none() {
             if let Some(code) = owned.check_key_capacity(NewData::Key, cx.node) {
                 request.key = Some(KeyState::Refused(code));
@@ -118,9 +145,9 @@ impl Ownership {
             owned.propose_key(channel.clone(), key.clone(), operation, cx);
         }
 
-        let is_duplicate = first.is_some_and(|first| first != operation);
+        let (index, is_duplicate) = (owned.log_or_open(cx).last(), other.is_some());
         cx.node.app.counters.duplicate_operations += u64::from(is_duplicate);
-        request.key = Some(KeyState::Logged { index: owned.log_or_open(cx).last(), is_duplicate });
+        request.key = Some(KeyState::Logged { index, is_duplicate, first: origin });
         true
     }
 
@@ -165,6 +192,15 @@ impl Ownership {
             {
                 return FanoutRoute::Wait;
             }
+            // The key may have outlived its publication. A publisher that is alive sends that again itself.
+            Some(KeyState::Logged { first: Some((origin, _)), .. })
+                if self
+                    .node
+                    .cluster
+                    .live
+                    .iter()
+                    .all(|it| Origin::shorten(*it) != origin.publisher)
+                    && !is_disabled(Rule::RetryReplacesOrphan) => {}
             Some(KeyState::Logged { is_duplicate: true, .. }) => {
                 return FanoutRoute::Relay(RequesterNodes::default());
             }

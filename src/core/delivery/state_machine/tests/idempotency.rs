@@ -98,6 +98,29 @@ fn a_publication_whose_key_outlives_its_owner_arrives_also_after_a_timeout() {
 }
 
 #[test]
+fn a_retry_arrives_once_whenever_the_node_that_published_and_owned_the_first_has_died() {
+    for was_relayed in [false, true] {
+        let (mut mesh, [owner, follower, third]) = Mesh::with_room(2);
+        mesh.lose_if = Box::new(move |sent| {
+            !was_relayed && sent.to == owner && matches!(sent.frame, PeerFrame::Replicated { .. })
+        });
+        mesh.publish_idempotent(owner, "1", "k");
+        mesh.kill(owner);
+        mesh.run(1_000);
+        assert_eq!(mesh.delivered.len(), usize::from(was_relayed));
+
+        // This subscriber may have come from the dead node.
+        mesh.start_ephemeral_request(follower, room(), subscribe(8));
+        for node in [follower, third] {
+            let retry = mesh.publish_idempotent(node, "1", "k");
+            mesh.run(1_000);
+            mesh.assert_published(retry);
+        }
+        assert_eq!(mesh.take_publications(), [(third, "1".to_owned())], "{was_relayed}");
+    }
+}
+
+#[test]
 fn a_new_follower_gets_earlier_keys_even_if_a_later_one_precedes_its_snapshot() {
     let mut mesh = Mesh::new();
     let [owner, follower, third] = mesh.roles();
