@@ -133,7 +133,9 @@ fn a_majority_that_was_stopped_serves_without_the_other_replica() {
 fn after_all_nodes_have_left_together_any_majority_serves() {
     let (mut cluster, nodes @ [owner, follower, third]) = Cluster::with_lock(true);
     let mesh = &mut cluster.mesh;
-    // The owner has yet to learn that the follower leaves, too.
+    // The owner has yet to learn that the follower leaves, too. The follower has the only vote by now, so it could
+    // register a smaller set.
+    let members = mesh.stable_membership.replace(vec![follower]);
     let ClusterState { view, placement, planned, .. } = mesh.cluster_state(&[follower], &[]);
     let all = mesh.cluster_state(&nodes, &[]);
     mesh.inject(owner, Event::Leave);
@@ -146,6 +148,7 @@ fn after_all_nodes_have_left_together_any_majority_serves() {
     for node in nodes {
         cluster.stop(node);
     }
+    cluster.mesh.stable_membership = members;
     let (_, third) = (cluster.start(follower), cluster.start(third));
     cluster.show_all();
     assert_eq!(cluster.request(third, read()).map(lock_holder), Some(Some("a".into())));
