@@ -216,12 +216,10 @@ impl Router {
             }
             PeerFrame::DigestResponse { slots } => {
                 for compared in slots {
-                    let stale = subscriptions.compare_members(&compared, context);
+                    subscriptions.compare_members(&compared, context);
                     subscriptions.handle_digest_response(from, compared, queries, context);
                     // These queries follow any interest that was just sent, so their responses include it.
-                    for to in stale {
-                        self.reads.read(None, to, Query::Presence, queries, context);
-                    }
+                    self.reads.repair_members(subscriptions, queries, context);
                 }
             }
             PeerFrame::WaitApplied { number, user, channel } => {
@@ -357,6 +355,7 @@ impl Router {
         self.operations.tick(context);
         self.fail_queries(self.queries.timed_out(context.now), context);
         self.subscriptions.deliver_delayed_member_events(context);
+        self.reads.repair_members(&mut self.subscriptions, &mut self.queries, context);
         let Subscriptions { interests, anti_entropy, .. } = &mut self.subscriptions;
         self.apply_waits.tick(interests, &mut self.queries, context);
         self.searches.tick(interests, context);

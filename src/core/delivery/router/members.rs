@@ -2,7 +2,8 @@
 //! and leaves get lost with an owner, a link or a move of the slot. So anti-entropy compares fingerprints, and the router
 //! reads the presence of the channels that differ.
 use super::Context;
-use super::queries::PendingQuery;
+use super::queries::{PendingQuery, Queries};
+use super::reads::Reads;
 use super::subscriptions::Subscriptions;
 use crate::event::DeliveryBody;
 use crate::mutant::{Rule, is_disabled};
@@ -10,7 +11,11 @@ use crate::operations::Destination;
 use orbweb_protocol::channel::Channel;
 use orbweb_protocol::ids::Slot;
 use orbweb_protocol::message::ClientInfo;
-use orbweb_protocol::peer::{Lane, Response, SlotComparison, UNSOLICITED};
+use orbweb_protocol::peer::{Lane, Query, Response, SlotComparison, UNSOLICITED};
+
+/// How many member lists are read at once. After a reconnect storm all are stale, and publications would time out behind
+/// their responses.
+const REPAIRS_MAX: usize = 32;
 
 impl Subscriptions {
     /// Handles a join or a leave from an owner.
@@ -32,29 +37,34 @@ impl Subscriptions {
         self.deliver_member_events(slot, channel, context);
     }
 
-    /// Compares the member lists of a slot with its owner's. Returns the channels whose presence must be read.
-    pub(super) fn compare_members(
-        &mut self,
-        compared: &SlotComparison,
-        context: &Context<'_>,
-    ) -> Vec<Destination> {
+    /// Compares the member lists of a slot with its owner's, and records the channels whose presence must be read.
+    pub(super) fn compare_members(&mut self, compared: &SlotComparison, context: &Context<'_>) {
         let (slot, now) = (compared.slot, context.now);
         if compared.positions_digest == UNSOLICITED || is_disabled(Rule::RepairMemberLists) {
-            return Vec::new();
+            return;
         }
-        let Some(local) = self.interests.received_digests(slot).members else { return Vec::new() };
+        let Some(local) = self.interests.received_digests(slot).members else { return };
         if compared.members_digest == Some(local) {
-            self.interests.confirm_members(slot, now);
-            return Vec::new();
+            return self.interests.confirm_members(slot, now);
         }
 
         let stale = self.interests.iter_slot(slot).filter(|(_, it)| it.options.join_leave);
-        let stale = stale.map(|(channel, it)| Destination {
-            slot,
-            channel: channel.clone(),
-            options: it.options,
+        self.stale_members.extend(stale.map(|(channel, _)| (slot, channel.clone())));
+    }
+
+    /// Takes as many of those channels as may be read now.
+    fn next_member_repairs(&mut self, queries: &Queries) -> Vec<Destination> {
+        if self.stale_members.is_empty() {
+            return Vec::new();
+        }
+
+        let count = REPAIRS_MAX.saturating_sub(queries.member_repairs());
+        let stale = std::iter::from_fn(|| self.stale_members.pop_first());
+        let subscribed = stale.filter_map(|(slot, channel)| {
+            let options = self.interests.get(slot, &channel)?.options;
+            Some(Destination { slot, channel, options })
         });
-        stale.collect()
+        subscribed.take(count).collect()
     }
 
     /// Syncs a channel's member list with the response to a presence query, whoever sent it. Returns the response for
@@ -99,6 +109,20 @@ impl Subscriptions {
         }
         if self.interests.update_members(slot, &channel, |list| list.has_events()) == Some(true) {
             self.delayed_member_events.insert((slot, channel));
+        }
+    }
+}
+
+impl Reads {
+    /// Reads the presence of the next channels whose member lists are stale.
+    pub(super) fn repair_members(
+        &mut self,
+        subscriptions: &mut Subscriptions,
+        queries: &mut Queries,
+        context: &mut Context<'_>,
+    ) {
+        for to in subscriptions.next_member_repairs(queries) {
+            self.read(None, to, Query::Presence, queries, context);
         }
     }
 }

@@ -261,6 +261,12 @@ impl Queries {
         subscribing.map(|it| it.to.slot).collect()
     }
 
+    /// The number of presence queries that no request waits for.
+    pub(super) fn member_repairs(&self) -> usize {
+        let is_repair = |it: &&PendingQuery| matches!((&it.query, &it.purpose), (Query::Presence, Purpose::Read(requests)) if requests.is_empty());
+        self.pending.values().filter(is_repair).count()
+    }
+
     /// Replaces the usual timeout of a query with one that is no shorter.
     pub(super) fn set_timeout(&mut self, number: u64, timeout_ms: u64) {
         if let Some(pending) = self.pending.get_mut(&number) {

@@ -26,8 +26,12 @@ impl Router {
             let (slot, channel) = (pending.to.slot, pending.to.channel.clone());
             return self.subscriptions.catch_up(slot, &channel, &mut self.queries, context);
         }
+        let is_presence = matches!(response, Response::Presence(_));
         if let Some(pending) = self.queries.remove(number) {
             self.dispatch_response(number, pending, response, context);
+        }
+        if is_presence {
+            self.reads.repair_members(&mut self.subscriptions, &mut self.queries, context);
         }
         self.apply_waits.advance(&self.subscriptions.interests, &mut self.queries, context);
         self.control.advance(&self.subscriptions.interests, context);

@@ -30,6 +30,8 @@ pub(super) struct Subscriptions {
     pub(super) anti_entropy: AntiEntropy,
     /// The channels whose join and leave events wait for the next tick.
     pub(super) delayed_member_events: BTreeSet<(Slot, Channel)>,
+    /// The channels whose member lists may differ from their owners', and wait to be read.
+    pub(super) stale_members: BTreeSet<(Slot, Channel)>,
 }
 
 impl Subscriptions {
