@@ -68,7 +68,7 @@ struct FrameQueue {
     /// The totals of the chunks and the buffer.
     frames: usize,
     bytes: usize,
-    /// What the peer will remember once it has read the frames that were encoded into this queue.
+    /// The last large payload that was encoded into this queue. The peer keeps it, so later frames may refer to it.
     last_payload: LastPayload,
 }
 

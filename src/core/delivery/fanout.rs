@@ -4,7 +4,7 @@
 //!    epoch that it has promised, and sends it again whenever that promise changes.
 //! 2. The owner relays it to each node that may have subscribers (`fanout/relay.rs`). So all see one order.
 //!    If it has an idempotency key, the owner replicates that first. If its publisher's node then dies, a retry with that
-//!    key is relayed in its name.
+//!    key is relayed with the first publication's node and number.
 //! 3. Each of these nodes delivers it, unless another owner has relayed it before (`fanout/duplicates.rs`).
 //! 4. When all have acknowledged it, the owner *confirms* it, and the publisher's node drops it.
 //!

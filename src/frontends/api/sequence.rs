@@ -21,7 +21,7 @@ pub(super) struct Call<'a> {
 
 pub(super) type CallResult = Result<Box<RawValue>, ApiError>;
 
-/// Which result a command that publishes has.
+/// The format of the result of a command that publishes.
 enum ResultKind {
     Publish,
     Broadcast,

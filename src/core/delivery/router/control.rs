@@ -271,8 +271,8 @@ impl ControlCommands {
     }
 }
 
-/// The local connections of a user whose subscriptions to a channel are pending. Anonymous ones can't be told from
-/// others.
+/// The local connections of a user whose subscriptions to a channel are pending. For the anonymous user, this lists
+/// all pending clients, because the router doesn't know which are anonymous.
 fn pending_clients(
     user: &Channel,
     channel: &Channel,

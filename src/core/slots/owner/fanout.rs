@@ -45,8 +45,8 @@ impl FanoutRequest {
         OperationId { requester: Incarnation(hash), number: 0 }
     }
 
-    /// The publisher and the publication that subscribers' nodes get. A retry goes in the name of the first publication
-    /// with its key, so that those which have got that one discard it.
+    /// The publisher and the publication that subscribers' nodes get. A retry carries the node and number of the first
+    /// publication with its key, so that nodes which have delivered that one discard it.
     pub fn to_relay(&self) -> (Incarnation, NumberedPublication) {
         let publication = self.publication.clone();
         let Some(KeyState::Logged { first: Some((origin, age_ms)), .. }) = self.key else {

@@ -202,7 +202,7 @@ fn build_material(
     material.ok_or(KeyError::WrongAlgorithm(algorithm.name()))
 }
 
-/// `ring` verifies several times faster than the crates that parse the keys. It reads only uncompressed points.
+/// `ring` verifies the signatures. It reads only uncompressed points.
 fn curve_key(algorithm: &'static dyn VerificationAlgorithm, point: &[u8]) -> KeyMaterial {
     KeyMaterial::Curve(UnparsedPublicKey::new(algorithm, point.to_vec()))
 }
